@@ -9,20 +9,22 @@ from __future__ import annotations
 import os
 import sys
 
-ROLES = ("router", "jetstream_node", "monitor")
+ROLES = ("router", "jetstream_node", "resolver", "monitor")
 USAGE = """\
 Usage: natsfleet COMMAND [FLAGS]
 
-  up [FLAGS]        run a node: clients on 4222, monitoring on 8222, data in ./data
+  up [FLAGS]        run a node with JetStream: clients on 4222, monitoring on 8222, data in ./data
   server [FLAGS]    run a node exactly as nats-server would with these flags
   router [FLAGS]    run only the router of a node, as in a container of its own
   jetstream_node [FLAGS]
-                    run only the role that keeps the node's streams
+                    run only the JetStream role of a node
+  resolver [FLAGS]  run only the account resolver of a node
   monitor [FLAGS]   run only the monitor of a node
   status [DIR ...]  say which roles serve, by the readiness records in DIR (default ./data); exit code 0 if all do
   version           print the versions
 
 FLAGS are nats-server's; `natsfleet server --help` lists them.
+Separately started roles find each other when they are given the same configuration.
 """
 
 
@@ -84,6 +86,10 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
         from services.supervisor.plan import options_for_up
 
         start = start.adjusting(options_for_up)
+    elif role:
+        from services.supervisor.plan import options_for_role
+
+        start = start.adjusting(lambda options: options_for_role(options, role=role))
     return run_server(flags, start)
 
 

@@ -69,14 +69,18 @@ def read_file(path: str) -> bytes:
         return file.read()
 
 
-def read_kept(folder: str, *, before: Options | None = None) -> Kept:
-    """What the resolver keeps in a folder, if it has one, and what was in force before. Raises OSError."""
+def read_kept(folder: str, *, before: Options | None = None, is_relayed: bool = False) -> Kept:
+    """What the resolver keeps in a folder, if it has one, and what was in force before. Raises OSError.
+
+    `is_relayed`: a separately started resolver sends the JWTs, and its folder may not be visible from here.
+    """
     from services.shared.config.pushed_accounts import Kept  # Few nodes have any.
     from services.shared.runtime.claims_files import stored_tokens
 
     accounts = () if before is None else before.accounts
     standing = {account.name: account.claims.jwt for account in accounts if account.claims is not None}
-    return Kept(tokens=stored_tokens(folder) if folder else {}, standing=standing)
+    tokens = stored_tokens(folder) if folder else {}
+    return Kept(tokens=standing | tokens if is_relayed else tokens, standing=standing)
 
 
 def _show(stop: Stop) -> int:
@@ -131,7 +135,10 @@ def make_reload(flags: FlagOverrides, start: Start) -> Reload:
 
         try:
             loaded = reload_options(
-                flags=flags, environ=start.environ, read_file=read_file, read_kept=partial(read_kept, before=before)
+                flags=flags,
+                environ=start.environ,
+                read_file=read_file,
+                read_kept=partial(read_kept, before=before, is_relayed=start.only not in ("", "resolver")),
             )
             options = start.adjust(loaded.options)
             validate_options(options)
@@ -163,5 +170,6 @@ def _run_node(options: Options, read_again: Reload, start: Start) -> NoReturn:
         argv=tuple(redact_arguments(start.argv)),
         roles=tuple(role for role in ROLES if not start.only or role.name == start.only),
         ahead=start.ahead,
+        is_separate=bool(start.only),
     )
     end_process(run_node(launch))  # a node leaves nothing to tidy up, and whoever waits for its end waits 4 ms less

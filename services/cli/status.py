@@ -23,12 +23,13 @@ class Status:
 
 def describe_node(records: Mapping[str, ReadinessRecord], *, alive: frozenset[int], where: str) -> Status:
     """The status of one node from its records; `alive` are the pids among them that exist. Pure."""
-    node = records.get(SUPERVISOR)
-    if node is None or node.pid not in alive:
+    supervisors = [records[name] for name in sorted(records) if name.startswith(SUPERVISOR)]
+    node = next((supervisor for supervisor in supervisors if supervisor.pid in alive), None)
+    if node is None:
         return Status(lines=(f"no node runs in {where}",), is_up=False)
     lines = [f"node        pid {node.pid}, {_ports(node)}, since {node.since}"]
     is_up = True
-    for role in node.roles:
+    for role in (role for supervisor in supervisors for role in supervisor.roles):
         record = records.get(role)
         if record is None or record.pid not in alive:
             lines.append(f"{role:11} not ready")

@@ -31,7 +31,7 @@ class Answers:
         self._keeping = keeping
         self._publish = publish
         self._waiting: dict[str, trio.MemorySendChannel[bytes]] = {}
-        self._listening: set[int] = set()
+        self._listening: set[tuple[int, str]] = set()
 
     def take(self, event: Event) -> None:
         """An answer came: a `deliver` event."""
@@ -41,13 +41,13 @@ class Answers:
 
     async def ask(
         self, account: int, subject: str, body: bytes = b"", *, headers: bytes = b"", count: int = 1, within_s: float,
-        others: Callable[[Sequence[bytes]], bool] = lambda found: True,
+        others: Callable[[Sequence[bytes]], bool] = lambda found: True, inbox_prefix: str = _ANSWERS,
     ) -> list[bytes]:  # fmt: skip
         """So many answers, or those that came in time. `others` says whether there still is somebody else who may answer."""
-        if account not in self._listening:
-            self._listening.add(account)
-            self._keeping.subscribe([(account, f"{_ANSWERS}*", "", ANSWER_TAG)])
-        reply = _ANSWERS + draw()
+        if (account, inbox_prefix) not in self._listening:
+            self._listening.add((account, inbox_prefix))
+            self._keeping.subscribe([(account, f"{inbox_prefix}*", "", ANSWER_TAG)])
+        reply = inbox_prefix + draw()
         sender, receiver = trio.open_memory_channel[bytes](float("inf"))
         self._waiting[reply] = sender
         found: list[bytes] = []

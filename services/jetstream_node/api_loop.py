@@ -13,7 +13,7 @@ from services.jetstream_node.advisories import Advisory, audit
 from services.jetstream_node.api.desk import Answer, Call, Desk, wanted_patterns
 from services.jetstream_node.api.request_info import asking_account
 from services.jetstream_node.leaders_loop import Heir
-from services.jetstream_node.left_requests import LEFT, Key, LeftRequests, left_text, read_left
+from services.jetstream_node.left_requests import Key, LeftRequests, left_text, read_left
 from services.jetstream_node.refusals import UNAVAILABLE, Refusal
 from services.jetstream_node.responsibility_loop import Responsibility
 from services.jetstream_node.subjects import api_prefixes
@@ -50,7 +50,7 @@ class ApiLoop:
     def __init__(
         self, desk: Desk, accounts: Mapping[int, Account], responsibility: Responsibility, *,
         publish: Callable[[int, bytes, bytes, bytes], None], tell: Callable[[int, Advisory], None], domain: str, server: str,
-        log: Logger,
+        handoff_subject: str, log: Logger,
     ) -> None:  # fmt: skip
         self._desk = desk
         self._accounts = accounts
@@ -58,6 +58,8 @@ class ApiLoop:
         self._publish = publish
         self._tell = tell
         self._server = server
+        self._handoff_subject = handoff_subject
+        self._listening: set[int] = set()
         self._log = log
         self._prefixes = api_prefixes(domain)
         self._turns = Turns()
@@ -67,15 +69,11 @@ class ApiLoop:
         self._settled = trio.Event()
 
     def listen(self, thread: StreamThread, accounts: Collection[int]) -> None:
-        """Wants the requests of these accounts, by number."""
-        thread.subscribe(
-            [
-                (number, prefix + pattern, "", REQUEST_TAG)
-                for number in accounts
-                for prefix in self._prefixes
-                for pattern in wanted_patterns()
-            ]
-        )
+        """Subscribes to the requests of exactly these accounts, by number."""
+        before, self._listening = self._listening, set(accounts)
+        subjects = [prefix + pattern for prefix in self._prefixes for pattern in wanted_patterns()]
+        thread.subscribe([(number, each, "", REQUEST_TAG) for number in self._listening - before for each in subjects])
+        thread.unsubscribe([(number, each, REQUEST_TAG) for number in before - self._listening for each in subjects])
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves for ever."""
@@ -94,7 +92,7 @@ class ApiLoop:
     def take(self, event: Event) -> None:
         """A request came, or word of one: a `deliver` event."""
         subject = event[4].decode(errors="replace")
-        if subject == LEFT:
+        if subject == self._handoff_subject:
             self._inherit(event[7][event[6] :])
             return
         prefix = next((prefix for prefix in self._prefixes if subject.startswith(prefix)), "")
@@ -177,7 +175,7 @@ class ApiLoop:
             return
         key = Key(asked.account.name, subject.decode(errors="replace"), reply.decode(errors="replace"))
         if heir is not None:
-            self._publish(self._system.number, LEFT.encode(), b"", left_text(heir, key))
+            self._publish(self._system.number, self._handoff_subject.encode(), b"", left_text(heir, key))
         term = self._left_requests.leave(key, asked, time.monotonic_ns(), size_bytes=len(message))
         if term:
             self._nursery.start_soon(self._take_up, asked, term)

@@ -28,7 +28,7 @@ def run(plan: RolePlan) -> int:
         foundation = lay_foundation(
             plan.options,
             log,
-            name=plan.identity.node_name or plan.identity.server_name or plan.identity.server_id,
+            name=plan.identity.server_name or plan.identity.server_id,
             seed=int.from_bytes(os.urandom(SEED_BYTES)),
             draw=os.urandom,
             machine_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),

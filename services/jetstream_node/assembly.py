@@ -17,18 +17,18 @@ from services.jetstream_node.api_loop import REQUEST_TAG, ApiLoop
 from services.jetstream_node.assigning import Assigning
 from services.jetstream_node.backup.backup_loop import Backups
 from services.jetstream_node.capacity import Capacity
-from services.jetstream_node.colleagues_loop import ASK, Colleagues
+from services.jetstream_node.colleagues_loop import Colleagues
 from services.jetstream_node.copying.copying_loop import Copying
 from services.jetstream_node.errands import Errands
-from services.jetstream_node.foundation import Foundation
+from services.jetstream_node.foundation import Foundation, cluster_subjects
 from services.jetstream_node.hosting.hosting_loop import Hosting
+from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.leaders_loop import Leaders
-from services.jetstream_node.left_requests import LEFT
 from services.jetstream_node.lifecycle import Lifecycle
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.meta.machine import Change, StreamRow
 from services.jetstream_node.nodes.cluster_block import Surroundings, meta_cluster
-from services.jetstream_node.nodes.hello import HELLO, Hello
+from services.jetstream_node.nodes.hello import Hello
 from services.jetstream_node.nodes.nodes_loop import Nodes
 from services.jetstream_node.nodes.roster import Roster
 from services.jetstream_node.notes import Notes
@@ -39,10 +39,10 @@ from services.jetstream_node.system_loop import SystemLoop
 from services.jetstream_node.views import jsz
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
-from services.shared.engine.streams import META, PACKET, PACKETS
+from services.shared.engine.streams import META, PACKET
 from services.shared.member.server_info import server_info
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import Identity
+from services.shared.wire.internal_subjects import HELLO
 
 HELLO_TAG: Final = 4 << 32
 """What other nodes say of themselves has this tag."""
@@ -64,8 +64,9 @@ class Assembly:
         alone: bool,
     ) -> None:  # fmt: skip
         thread, log, domain = foundation.thread, foundation.log, settings.domain
-        name = identity.node_name or identity.server_name
+        name = identity.server_name
         self.books = Books(accounts)
+        self._subjects = cluster_subjects(options)
         self.account = next((account for account in accounts.values() if account.is_system), None)
         """The system account, in which nodes talk to each other."""
         self.leaders = Leaders(foundation.file.number)
@@ -84,8 +85,9 @@ class Assembly:
 
         self.answers = Answers(self.keeping, publish=foundation.engine.publish)
         self.copying = Copying(self.keeping, self.answers, domain=domain)
+        self.interest = InterestWatches(self.keeping)
         self.backups = Backups(
-            self.keeping, publish=send, tell=tell, is_awaited=foundation.engine.views.is_subscribed,
+            self.keeping, publish=send, tell=tell, interest=self.interest,
             start=self.keeping.origin,
         )  # fmt: skip
         self.lifecycle = Lifecycle(self.keeping, domain=domain, copying=self.copying, tell=tell)
@@ -115,12 +117,14 @@ class Assembly:
         self.colleagues = Colleagues(
             self.answers, errands, leaders=self.leaders, streams=self.streams, hosting=self.hosting,
             system=self.account, publish=self.say, present=lambda: [hello.number for hello in self.nodes.present()],
+            subjects=self._subjects,
         )  # fmt: skip
         self.assigning = Assigning(
             self.streams, self.nodes, self.colleagues, books=self.books, tell=tell, alone=alone,
             unique_tag=settings.unique_tag,
         )  # fmt: skip
         self.nodes.begin = self._lead_all
+        self.nodes.on_new = self._watch_node
         self.capacity = Capacity(
             accounts.values(), memory_bytes=foundation.memory_bytes, file_bytes=foundation.file_bytes,
             limits=settings.limits, alone=alone,
@@ -143,16 +147,16 @@ class Assembly:
         self._responsibility = Responsibility(self.keeping, self.leaders, self.hosting, self.nodes)
         self.api = ApiLoop(
             self.desk, accounts, self._responsibility,
-            publish=self._answer, tell=tell, domain=domain, server=own.name, log=log,
+            publish=self._answer, tell=tell, domain=domain, server=own.name, handoff_subject=self._subjects.handoff, log=log,
         )  # fmt: skip
         self.system = SystemLoop(
             foundation.engine, accounts, self.keeping,
             standing=jsz.Standing(
-                server_id=identity.node_id or identity.server_id, leader=own.name, settings=settings,
+                server_id=identity.server_id, leader=own.name, settings=settings,
                 store_dir=foundation.directory, memory_bytes=foundation.memory_bytes, file_bytes=foundation.file_bytes,
             ),
             showing=showing, leaders=self.leaders, size=lambda: len(self.streams.machine.nodes),
-            info=server_info(options, _node(identity)), failure=lambda: self.keeping.failure,
+            info=server_info(options, identity), failure=lambda: self.keeping.failure,
         )  # fmt: skip
         self.notes = Notes(self.books, self.lifecycle, self.copying, tell=tell, log=log)
 
@@ -167,11 +171,20 @@ class Assembly:
             system = self.account.number
             self.keeping.subscribe(
                 [
-                    (system, f"{PACKETS}{self.leaders.me}", "", PACKET),
+                    (system, self._subjects.raft(self.leaders.me), "", PACKET),
                     (system, HELLO, "", HELLO_TAG),
-                    (system, ASK, "", ASK_TAG),
-                    (system, LEFT, "", REQUEST_TAG),
+                    (system, self._subjects.rpc, "", ASK_TAG),
+                    (system, self._subjects.handoff, "", REQUEST_TAG),
                 ]
+            )
+
+    def _watch_node(self, number: int) -> None:
+        """Interest in a node's Raft subject ends as soon as its process or the route to it does."""
+        if self.account is not None:
+            self.interest.watch(
+                self.account.number,
+                self._subjects.raft(number),
+                lambda interested: self.nodes.announce() if interested else self.nodes.lost(number),
             )
 
     async def hand_over(self, *, within_s: float) -> None:
@@ -255,10 +268,3 @@ class Assembly:
     async def _settled(self, row: StreamRow) -> None:
         about: Mapping[str, Any] = {"account": row.account, "name": row.config["name"], "order": row.order}
         await self.colleagues.commit({"settled": about})
-
-
-def _node(identity: Identity) -> Identity:
-    """Who the node is to others: it answers for itself, whichever role does."""
-    if not identity.node_id:
-        return identity
-    return replace(identity, server_id=identity.node_id, server_name=identity.node_name)

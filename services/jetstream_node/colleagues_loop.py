@@ -21,9 +21,9 @@ from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.refusals import Refusal
 from services.shared.engine.forwarding import Event
 from services.shared.engine.streams import META
+from services.shared.wire.internal_subjects import ClusterSubjects
 from services.shared.wire.json_text import compact
 
-ASK: Final = "$NF.JS.ASK"
 PATIENCE_S: Final = 4.0
 """How long a leader is waited for; clients wait for 5 s."""
 AGAIN_S: Final = 1.0
@@ -41,7 +41,7 @@ class Colleagues:
 
     def __init__(
         self, answers: Answers, errands: Errands, *, leaders: Leaders, streams: StreamList, hosting: Hosting,
-        system: Account | None, publish: Publish, present: Callable[[], Collection[int]],
+        system: Account | None, publish: Publish, present: Callable[[], Collection[int]], subjects: ClusterSubjects,
     ) -> None:  # fmt: skip
         self._answers = answers
         self._errands = errands
@@ -49,6 +49,7 @@ class Colleagues:
         self._streams = streams
         self._hosting = hosting
         self._system = system
+        self._subjects = subjects
         self._publish = publish
         self._present = present
         self._questions = 0
@@ -113,7 +114,15 @@ class Colleagues:
         if self._system is None or count <= 0:
             return []
         body = compact(question | {"from": self._leaders.me}) + b"\n" + data
-        found = await self._answers.ask(self._system.number, ASK, body, count=count, within_s=within_s, others=others)
+        found = await self._answers.ask(
+            self._system.number,
+            self._subjects.rpc,
+            body,
+            count=count,
+            within_s=within_s,
+            others=others,
+            inbox_prefix=self._subjects.inbox_prefix(self._leaders.me),
+        )
         return [json.loads(answer) for answer in found]
 
     # Answering.

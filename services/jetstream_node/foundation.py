@@ -15,11 +15,12 @@ from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.streams import Room, StreamThread
 from services.shared.member.accounts import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
+from services.shared.member.cluster_face import shown_cluster
 from services.shared.member.engine_limits import engine_limits
-from services.shared.member.routes.membership import name_accounts, pooling
 from services.shared.records.record import record
 from services.shared.runtime.held_directory import DirectoryHeldError, hold_directory
 from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import ClusterSubjects
 
 DIRECTORY: Final = "jetstream"
 HELD_S: Final = 5.0
@@ -64,15 +65,16 @@ def lay_foundation(
         log.warn("Temporary storage directory used, data could be lost on system reboot")
         directory, held = _free_directory(os.path.join(temporary, "nats"), name=options.server_name)
     numbers = AccountNumbers()
-    engine = Forwarding(engine_limits(options, memory_bytes=machine_bytes), seed=seed, crew=0)
-    names, system = account_names(options), system_account(options)
-    name_accounts(engine, pooling(options.cluster, names, system), names, system, numbers)
-    has_others = options.cluster is not None and not options.cluster.hidden
+    # "routes" makes the engine advertise its subscriptions, which it does to the router alone.
+    limits = engine_limits(options, memory_bytes=machine_bytes) | {"routes": True, "gateways": False, "siblings": False}
+    engine = Forwarding(limits, seed=seed, crew=0)
+    name_accounts(engine, options, numbers)
+    system, has_others = system_account(options), shown_cluster(options) is not None
     keys = read_keys(directory, settings, has_others=has_others, warn=log.warn, draw=draw)
     file = NodeFile(directory, name=name, has_others=has_others, keys=keys, warn=log.warn)
     thread = StreamThread(
         engine, directory=directory, sync_interval_ns=settings.sync_interval_ns, node=file.number,
-        system_account=numbers.number(system or SYSTEM_ACCOUNT),
+        system_account=numbers.number(system or SYSTEM_ACCOUNT), raft_prefix=cluster_subjects(options).raft_prefix,
         room=Room(bytes_max=settings.max_buffered_bytes or None, messages_max=settings.max_buffered_messages or None),
         keys=[(key.id, key.cipher, key.secret) for key in keys.keys],
     )  # fmt: skip
@@ -89,6 +91,19 @@ def lay_foundation(
         file_bytes=settings.max_file_bytes if settings.max_file_bytes >= 0 else int(free * SHARE),
         held=held,
     )
+
+
+def name_accounts(engine: Forwarding, options: Options, numbers: AccountNumbers) -> None:
+    """Gives the engine the account names that the role link uses."""
+    system = system_account(options)
+    for name in account_names(options):
+        engine.name_account(numbers.number(name), name, system=name == system, slot=0)
+
+
+def cluster_subjects(options: Options) -> ClusterSubjects:
+    """The internal subjects of this node's JetStream cluster."""
+    cluster = shown_cluster(options)
+    return ClusterSubjects(cluster=cluster.name if cluster is not None else "", domain=options.js_domain.name)
 
 
 def _free_directory(store_dir: str, *, name: str) -> tuple[str, int]:

@@ -14,8 +14,6 @@ from services.jetstream_node.leaders_loop import Heir
 from services.shared.records.record import record
 from services.shared.wire.json_text import compact
 
-LEFT: Final = "$NF.JS.LEFT"
-"""Where nodes tell their heirs."""
 KEPT_NS: Final = 5_000_000_000
 """Clients wait for 5 s."""
 KEPT_MAX: Final = 1024

@@ -1,12 +1,9 @@
-"""Runs the role: joins the cluster, opens the streams, answers requests, obeys the supervisor."""
+"""Runs the role: connects to the router, opens the streams, answers requests, obeys the supervisor."""
 
 from __future__ import annotations
 
-import json
 import math
-import os
 import random
-import socket
 import time
 from contextlib import suppress
 from typing import Final, Protocol, assert_never
@@ -19,22 +16,19 @@ from services.jetstream_node.answers_loop import ANSWER_TAG
 from services.jetstream_node.api_loop import REQUEST_TAG
 from services.jetstream_node.assembly import ASK_TAG, HELLO_TAG, Assembly
 from services.jetstream_node.backup.backup_loop import BACKUP_TAG
-from services.jetstream_node.foundation import Foundation
-from services.jetstream_node.membership import member
-from services.jetstream_node.nodes.founding import expected_nodes
+from services.jetstream_node.foundation import Foundation, name_accounts
 from services.jetstream_node.refusals import Refusal
-from services.shared.config.options.cluster import ClusterOptions
+from services.jetstream_node.router_link_loop import RouterLink
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import Event, Forwarding
-from services.shared.member.accounts import account_limits, account_names, system_account
-from services.shared.member.cluster_face import Face
-from services.shared.member.routes.membership import EngineCarrier, name_accounts, pooling, route_layers
-from services.shared.member.routes.mesh import Mesh
-from services.shared.member.routes.mesh_loop import MeshLoops
-from services.shared.member.routes.retrying import Reporting
+from services.shared.engine.streams import META
+from services.shared.member.account_relay import AccountRelay
+from services.shared.member.accounts import account_limits, system_account
+from services.shared.member.cluster_face import shown_cluster
 from services.shared.runtime.control import (
     AccountSought,
+    AskReload,
     ControlChannel,
     Failed,
     Finished,
@@ -49,7 +43,7 @@ from services.shared.runtime.control import (
 )
 from services.shared.runtime.control_loop import Order, run_control
 from services.shared.runtime.durable_file import DamagedFileError
-from services.shared.runtime.role_plan import CLUSTER_LISTENER, RolePlan
+from services.shared.runtime.role_plan import Identity, RolePlan
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.times import rfc3339
@@ -62,10 +56,8 @@ HAND_OVER_S: Final = 1.0
 SETTLE_S: Final = 0.2
 """And then until its requests are answered, or left to them."""
 JOIN_S: Final = 5.0
-"""How long the role waits for the routers of its node before it serves without them."""
-ASK_S: Final = 0.1
-"""How long an answer of a router may take before it is asked again."""
-PING: Final = "$SYS.REQ.SERVER.PING"
+"""How long the role waits for routes to the other nodes before it reports that it is ready."""
+POLL_S: Final = 0.02
 _ID_DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _ID_CHARS: Final = 22
 
@@ -81,15 +73,16 @@ class Serving:
     """The running role."""
 
     def __init__(self, plan: RolePlan, channel: ControlChannel | None, foundation: Foundation) -> None:
-        options, cluster = plan.options, plan.options.cluster
-        assert options.jetstream is not None and cluster is not None, "the supervisor gives the role both"
+        options, cluster = plan.options, shown_cluster(plan.options)
+        assert options.jetstream is not None, "the role is only started with JetStream"
         self.plan = plan
         self.channel = channel
         self.log: Logger = foundation.log
         self.engine: Forwarding = foundation.engine
         self.thread = foundation.thread
         self.settings: JetStreamOptions = options.jetstream
-        self.cluster: ClusterOptions = cluster
+        self.alone = cluster is None
+        self.router = RouterLink(plan, self.engine, self.log)
         self.numbers = foundation.numbers
         system = system_account(options)
         self.accounts = {
@@ -98,33 +91,25 @@ class Serving:
         }
         self.parts = Assembly(
             foundation, options, self.settings, identity=plan.identity, accounts=self.accounts,
-            cluster=cluster.name, publish=self._publish, tell=self._tell, expected=self._expected, turns=trio.Lock(),
-            alone=cluster.hidden,
+            cluster=cluster.name if cluster is not None else "", publish=self._publish, tell=self._tell,
+            expected=lambda: self.router.info.expected_nodes, turns=trio.Lock(), alone=self.alone,
         )  # fmt: skip
         self.parts.notes.retire = lambda *about: self.nursery.start_soon(self._retire, *about)
-        self.carrier = EngineCarrier(self.engine, self.numbers, options, cluster)
-        self.mesh = self._make_mesh()
-
-    def _make_mesh(self) -> MeshLoops:
-        options, cluster = self.plan.options, self.cluster
-        myself = member(options, cluster, identity=self.plan.identity, ports=self.plan.ports)
-        return MeshLoops(
-            Mesh(myself, pooling(cluster, account_names(options), system_account(options))), cluster,
-            carrier=self.carrier, layers=route_layers(cluster), reporting=_reporting(options),
-            on_change=_ignore, log=self.log,
-        )  # fmt: skip
-
-    def _expected(self) -> int:
-        """How many nodes that keep streams there should be at least. The last routes are those to this node's routers."""
-        configured = self.cluster.routes[: len(self.cluster.routes) - self.plan.options.fleet.routers]
-        return expected_nodes(configured, self.mesh.dialling.reached, own=self.plan.identity.node_id)
+        self.parts.system.has_meta_leader = self._has_meta_leader
+        self._resolver: AccountRelay | None = None
+        if plan.is_separate and options.operators.finds_accounts and channel is not None and system is not None:
+            self._resolver = AccountRelay(plan, channel, self.engine, account=self.numbers.number(system))
+        self._takes_requests = False
+        dials_hubs = options.leafnodes is not None and bool(options.leafnodes.remotes)
+        self._extends_hub = dials_hubs and options.js_domain.extension_hint == "will_extend"
+        self._defers_to_hub: bool | None = None
 
     async def serve(self) -> None:
         """Runs the loops until the supervisor says stop or is gone."""
         parts = self.parts
         try:
             # Who has lost its log follows all entries again.
-            has_others = not self.cluster.hidden
+            has_others = not self.alone
             parts.streams.load(
                 anew=has_others and not self.thread.knows_meta, has_others=has_others, warn=self.log.warn
             )
@@ -133,15 +118,13 @@ class Serving:
             return
         async with trio.open_nursery() as nursery:
             self.nursery = nursery
-            door = socket.socket(fileno=os.dup(self.plan.sockets[CLUSTER_LISTENER]))
-            nursery.start_soon(self.mesh.run, door, name="routes")
             nursery.start_soon(parts.keeping.run, parts, name="streams")
             nursery.start_soon(self._run_events, name="events")
-            for loop in (parts.api, parts.copying, parts.backups, parts.colleagues):
+            for loop in (parts.api, parts.copying, parts.backups, parts.colleagues, parts.system):
                 await nursery.start(loop.run)
             parts.listen_to_nodes()
             nursery.start_soon(parts.nodes.run, name="nodes")
-            nursery.start_soon(parts.system.run, name="system")
+            nursery.start_soon(self.router.run, self._connected, name="router")
             nursery.start_soon(self._open)
             if self.channel is not None:
                 await run_control(self.channel, self._obey, options=self.plan.options)
@@ -152,19 +135,21 @@ class Serving:
     async def _open(self) -> None:
         """Opens the streams of this node, then lets clients in. In a cluster it does not wait long for other nodes."""
         served = trio.Event()
-        if not self.cluster.hidden:
-            # The others leave requests to this node as soon as it is back.
-            self.parts.api.listen(self.thread, self.accounts)
         self.nursery.start_soon(self._host, served)
-        with trio.move_on_after(math.inf if self.cluster.hidden else RECOVER_S):
+        await self.router.greeted.wait()
+        if self.alone:
             await served.wait()
-        if self.cluster.hidden:
-            self.parts.api.listen(self.thread, self.accounts)
+        # In a cluster the other nodes leave requests to this one as soon as it is back.
+        self._takes_requests = True
+        self._follow_api()
+        with trio.move_on_after(RECOVER_S):
+            await served.wait()
         self.parts.copying.open()
         with trio.move_on_after(JOIN_S):
-            await self.mesh.dialling.tried.wait()
-            await self._meet_routers()
-            await self.parts.system.tell()
+            while not self._reaches_all_nodes():
+                await trio.sleep(POLL_S)
+        await self.parts.system.tell()
+        await self.parts.interest.flush(next(iter(self.accounts)))
         if self.channel is not None:
             self.channel.send(Ready())
 
@@ -175,10 +160,11 @@ class Serving:
             with suppress(Refusal):
                 await parts.catch_up()
                 break
-        if self.cluster.hidden:
+        if self.alone:
             await self._forget_memory()
         self.thread.allow(None, memory_bytes=parts.capacity.memory_bytes, file_bytes=parts.capacity.file_bytes)
         self._allow()
+        self._follow_api()
         await self.nursery.start(parts.hosting.run, self.thread.groups)
         await parts.hosting.begun(within_s=math.inf)
         served.set()
@@ -189,24 +175,54 @@ class Serving:
             if row.config["storage"] == "memory":
                 await self.parts.streams.commit({"delete": {"account": row.account, "name": row.config["name"]}})
 
-    async def _meet_routers(self) -> None:
-        """Waits until the node's routers know what is wanted here: their answer comes behind that.
+    def _reaches_all_nodes(self) -> bool:
+        """Heartbeats use the system account's route, but a client's request needs the route of its own account."""
+        return all(hello.server_id in self.router.info.connected for hello in self.parts.nodes.present()[1:])
 
-        In a cluster the router has to reach the other nodes that keep streams, too: one of them may have to answer.
-        """
-        system, patience_s = self.parts.account, ASK_S
-        while system is not None:
-            if await self.parts.answers.ask(system.number, PING, within_s=patience_s):
-                break
-            patience_s *= 2
-        while system is not None and not self.cluster.hidden:
-            subject = f"$SYS.REQ.SERVER.{self.plan.identity.node_id}.ROUTEZ"
-            found = await self.parts.answers.ask(system.number, subject, b'{"processes":true}', within_s=patience_s)
-            routes = json.loads(found[0]).get("data", {}).get("routes") or [] if found else []
-            known = {route["remote_id"] for route in routes} | {self.plan.identity.server_id}
-            if found and known >= {hello.server_id for hello in self.parts.nodes.present()}:
-                break
-            await trio.sleep(ASK_S)
+    def _has_meta_leader(self) -> bool:
+        """Whether requests of this node's clients reach a meta leader."""
+        leader = self.parts.leaders.of(META)
+        hello = self.parts.nodes.roster.others().get(leader)
+        is_reached = hello is not None and hello.server_id in self.router.info.connected
+        return is_reached or leader == self.parts.leaders.me or bool(self._defers_to_hub)
+
+    def _connected(self, identity: Identity) -> None:
+        self.parts.system.answer_as(identity)
+        self.parts.nodes.announce(identity.server_id)
+        if self._resolver is not None:
+            self._resolver.synchronize()
+
+    def _router_said(self, text: bytes) -> None:
+        before = self.router.info
+        self.router.received(text)
+        info = self.router.info
+        self.parts.nodes.announce()
+        if info.extends_hub and not self._extends_hub:
+            self._extends_hub = True
+            self._follow_api()
+        # Under one supervisor both come as orders.
+        if self.plan.is_separate and info.lame_duck and not before.lame_duck:
+            self.nursery.start_soon(lambda: self.parts.hand_over(within_s=HAND_OVER_S))
+        if self.plan.is_separate and info.reloaded_ns > before.reloaded_ns and self.channel is not None:
+            self.channel.send(AskReload(ask_id=0))
+
+    def _follow_api(self) -> None:
+        """Subscribes to the API of every account, unless the hub answers for this domain. Local streams are never hidden."""
+        if not self._takes_requests:
+            return
+        defers = self._extends_hub and not self.parts.streams.machine.rows
+        self.parts.api.listen(self.thread, () if defers else self.accounts)
+        if not self._extends_hub or defers == self._defers_to_hub:
+            return
+        self._defers_to_hub = defers
+        self.router.defer_to_hub(defers)
+        if defers:
+            self.log.info(f"Extending JetStream domain {self.settings.domain!r}: the hub answers API requests")
+        else:
+            self.log.error(
+                f"JetStream not extended: this leafnode shares domain {self.settings.domain!r} with its hub but has streams "
+                "of its own. Give it another domain, or move the streams to the hub and restart"
+            )
 
     def _fail(self, text: str) -> None:
         """Ends a role that cannot serve; trying again would not help."""
@@ -231,43 +247,34 @@ class Serving:
                 self._reload(order.options)
                 if self.channel is not None:
                     self.channel.send(TookOver(loaded_at_ns=order.loaded_at_ns))
-            case ReloadOutcome() | StreamsReady() | SeekAccount() | AccountSought():
+            case ReloadOutcome():
+                if self._resolver is not None:
+                    self._resolver.settled(order)
+            case StreamsReady() | SeekAccount() | AccountSought():
                 return
             case _:
                 assert_never(order)
 
     def _reload(self, options: Options) -> None:
-        """Takes over what may change while streams are there: accounts, limits, and how other servers are met."""
-        cluster, settings = options.cluster, options.jetstream
-        if cluster is None or settings is None:
+        """Takes over what may change while streams are there: accounts and limits."""
+        settings, system = options.jetstream, system_account(options)
+        if settings is None:
             return  # a reload that takes them away is refused
-        try:
-            layers = route_layers(cluster)
-        except ValueError as error:
-            self.log.error(f"Failed to apply the new configuration: {error}")
-            return
         self.log.debugs, self.log.traces = options.log.debug, options.log.trace
         self.parts.follow(settings)
-        names, system = account_names(options), system_account(options)
-        pools = pooling(cluster, names, system)
-        self.carrier.follow(options, cluster, [peer.cid for peer in self.mesh.mesh.peers])
-        self.mesh.follow(
-            member(options, cluster, identity=self.plan.identity, ports=self.plan.ports), pools, options=cluster,
-            layers=layers, reporting=_reporting(options),
-        )  # fmt: skip
-        name_accounts(self.engine, pools, names, system, self.numbers)
-        added = []
+        if self._resolver is not None:
+            self._resolver.options = options
+        name_accounts(self.engine, options, self.numbers)
         for name, limits in account_limits(options).items():
             number = self.numbers.number(name)
             if number in self.accounts:
                 self.accounts[number].limits = limits
             else:
                 self.accounts[number] = Account(name, number, is_system=name == system, limits=limits)
-                added.append(number)
         self._allow()
         self.parts.books.enter(self.parts.streams.machine.rows.values())
         self.parts.hosting.look_again()
-        self.parts.api.listen(self.thread, added)
+        self._follow_api()
 
     def _allow(self) -> None:
         for account in self.accounts.values():
@@ -286,23 +293,18 @@ class Serving:
                 await trio.lowlevel.checkpoint()
 
     def _take(self, event: Event) -> None:
-        match event[0]:
-            case "deliver":
-                self._receiver(event[1]).take(event)
-            case "peer":
-                self.mesh.heard(event[1], event[2])
-            case "closed":
-                self._closed(event[1], _REASONS[event[3]], event[4])
-            case "trace":
-                _, cid, arrow, line, _ = event
-                self.log.trace(f"{self.mesh.prefix(cid)} - {arrow} [{line.decode(errors='replace')}]")
-
-    def _closed(self, cid: int, reason: CloseReason, detail: str) -> None:
-        """A route has ended; with the last one to it another server is out of reach."""
-        peer = self.mesh.mesh.of_connection(cid)
-        self.mesh.closed(cid, reason, detail)
-        if peer is not None and not self.mesh.mesh.knows(peer.info.server_id):
-            self.parts.nodes.lost(peer.info.server_id)
+        match event:
+            case ("deliver", tag, *_):
+                if self._resolver is None or not self._resolver.take(event):
+                    self._receiver(tag).take(event)
+            case ("interest", watch, interested):
+                self.parts.interest.report(watch, interested)
+            case ("peer", _, text):
+                self._router_said(text)
+            case ("closed", _, _, reason, detail, *_):
+                self.router.closed(detail or _REASONS[reason].text)
+            case ("slow", _, text):
+                self.log.warn(f"JetStream: {text}")
 
     def _receiver(self, tag: int) -> Receiver:
         parts = self.parts
@@ -331,14 +333,6 @@ class Serving:
 
 
 _REASONS: Final = {int(reason): reason for reason in CloseReason}
-
-
-def _reporting(options: Options) -> Reporting:
-    return Reporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports)
-
-
-def _ignore(face: Face) -> None:
-    """Nobody here is told of the cluster."""
 
 
 def _draw_id() -> str:

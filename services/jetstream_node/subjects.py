@@ -12,6 +12,8 @@ from services.shared.engine.streams import ACK, DIRECT_GET, FLOW, GROUP_BITS, PU
 API: Final = "$JS.API."
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _HASH_BYTES: Final = 8
+SUBJECT_BYTES_MAX: Final = 16 << 10
+"""The longest subject in a configuration. A route accepts 64 KiB by default, and a client can publish to 4 KiB."""
 
 Wanted: TypeAlias = tuple[int, str, str, int]
 """Account, subject, queue group or empty, tag."""
@@ -21,6 +23,11 @@ def short_hash(text: str) -> str:
     """How peers, accounts and streams are named where a name would be too long."""
     digest = hashlib.sha256(text.encode()).digest()[:_HASH_BYTES]
     return "".join(_DIGITS[byte % len(_DIGITS)] for byte in digest)
+
+
+def is_too_long(subject: str) -> bool:
+    """Whether a subject is over `SUBJECT_BYTES_MAX`."""
+    return len(subject.encode(errors="replace")) > SUBJECT_BYTES_MAX
 
 
 def api_prefixes(domain: str) -> tuple[str, ...]:

@@ -22,8 +22,11 @@ from services.shared.engine.forwarding import Event, Forwarding
 from services.shared.engine.streams import META
 from services.shared.member.encoding import encoded
 from services.shared.member.server_info import ServerInfo
-from services.shared.member.streams_told import STREAM_ENDPOINTS, streams_subject
+from services.shared.member.stream_endpoints import STREAM_ENDPOINTS
 from services.shared.member.system_services import Endpoint, EndpointError, SystemServices, server_subjects
+from services.shared.records.record import replace
+from services.shared.runtime.role_plan import Identity
+from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import compact
 
 TELL_S: Final = 1.0
@@ -50,20 +53,29 @@ class SystemLoop:
         self._size = size
         self._failure = failure
         self._services = SystemServices(info, wall_ns=time.time_ns, next_message=itertools.count(1).__next__)
-        subjects = [(subject, name) for name in STREAM_ENDPOINTS for subject in server_subjects(info.id, name)]
-        self._subjects = [*subjects, ("$SYS.REQ.ACCOUNT.*.JSZ", "ACCOUNT.JSZ")]
+        self._subjects: list[tuple[str, str]] = []
+        self.has_meta_leader: Callable[[], bool] = lambda: leaders.of(META) != 0
 
-    async def run(self) -> None:
-        """Serves for ever, where there is a system account."""
-        if (system := self._system) is None:
-            return
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serves for ever."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            for tag, (subject, _) in enumerate(self._subjects):
-                self._engine.subscribe(account=system, subject=subject.encode(), tag=tag)
-            while True:
+            task_status.started()
+            while self._system is not None:
                 await self.tell()
                 await trio.sleep(TELL_S)
+
+    def answer_as(self, identity: Identity) -> None:
+        """Answers requests to this server id from now on. It changes when a separately started router restarts."""
+        if (system := self._system) is None or (self._subjects and identity.server_id == self._services.info.id):
+            return
+        self._services.info = replace(self._services.info, id=identity.server_id, name=identity.server_name)
+        self._standing = replace(self._standing, server_id=identity.server_id)
+        subjects = [(each, name) for name in STREAM_ENDPOINTS for each in server_subjects(identity.server_id, name)]
+        self._subjects = [*subjects, ("$SYS.REQ.ACCOUNT.*.JSZ", "ACCOUNT.JSZ")]
+        for tag, (subject, _) in enumerate(self._subjects):
+            self._engine.unsubscribe(tag)
+            self._engine.subscribe(account=system, subject=subject.encode(), tag=tag)
 
     def take(self, event: Event) -> None:
         """Somebody asks: a `deliver` event. Without a reply subject there is nobody to answer."""
@@ -86,7 +98,7 @@ class SystemLoop:
             return Endpoint(
                 lambda request: healthz.healthz(
                     request.options, self._accounts.values(), failure=self._failure(),
-                    led=self._leaders.is_me, has_leader=self._leaders.of(META) != 0,
+                    led=self._leaders.is_me, has_leader=self.has_meta_leader(),
                 ),
                 kind="HealthzEventOptions", members=healthz.MEMBERS,
             )  # fmt: skip
@@ -200,5 +212,4 @@ class SystemLoop:
                 "limits": jsz.limits(standing.settings),
             }
         )
-        subject = streams_subject(self._services.info.id).encode()
-        self._engine.publish([(system, subject, b"", 0, told)])
+        self._engine.publish([(system, JETSTREAM_STATS.encode(), b"", 0, told)])

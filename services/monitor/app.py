@@ -15,15 +15,15 @@ from starlette.applications import Starlette
 from services.monitor.control_loop import serve_control
 from services.monitor.dashboard.board_loop import Board
 from services.monitor.fleet import Fleet
-from services.monitor.link_loop import Link
 from services.monitor.metrics.page import Metrics
+from services.monitor.router_loop import RouterConnection
 from services.monitor.site import Site
 from services.monitor.web_server_loop import WebServer
 from services.monitor.why_loop import Why
 from services.shared.config.options.node import Options
 from services.shared.runtime.control import ControlChannel, Failed, Ready
 from services.shared.runtime.https import build_tls_context
-from services.shared.runtime.link_passing import RENDEZVOUS, send_link
+from services.shared.runtime.link_dialer import LinkDialer
 from services.shared.runtime.node_usage import node_usage
 from services.shared.runtime.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
 from services.shared.runtime.slices import let_others_go_first
@@ -44,11 +44,9 @@ def run(plan: RolePlan) -> int:
     log = _log(plan, channel)
     os.nice(NICENESS)
     let_others_go_first()
-    if RENDEZVOUS not in plan.sockets:
-        return _give_up(channel, log, "The monitor has to run beside the router of its node")
+    router = RouterConnection(LinkDialer(plan, log))
     try:
-        link = Link(lambda: send_link(plan.sockets[RENDEZVOUS]))
-        apps = _apps(plan, link)
+        apps = _apps(plan, router)
         https = plan.options.tls if plan.options.https_port else None
         secure = build_tls_context(https) if https is not None else None
     except (OSError, ValueError) as error:
@@ -57,7 +55,7 @@ def run(plan: RolePlan) -> int:
     # process ends with this function.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
-    loop.run_until_complete(_serve(plan, channel, log, apps, secure))
+    loop.run_until_complete(_serve(plan, channel, log, apps, secure, router))
     return 0
 
 
@@ -69,21 +67,20 @@ def _give_up(channel: ControlChannel | None, log: Logger, text: str) -> int:
     return 1
 
 
-def _apps(plan: RolePlan, link: Link) -> dict[str, uvicorn.Config]:
+def _apps(plan: RolePlan, router: RouterConnection) -> dict[str, uvicorn.Config]:
     """What is served, by listener."""
     apps = {}
     if MONITORING_LISTENER in plan.sockets:
-        apps[MONITORING_LISTENER] = _config(_site(plan, link).app())
+        apps[MONITORING_LISTENER] = _config(_site(plan, router.fleet).app())
     if PROFILE_LISTENER in plan.sockets:
         # Only nodes with a profiling port need it.
         from services.monitor.profiling_port import ProfilingPort
 
-        apps[PROFILE_LISTENER] = _config(ProfilingPort(link, server_id=plan.identity.server_id).app())
+        apps[PROFILE_LISTENER] = _config(ProfilingPort(router.link, server_id=lambda: router.fleet.own.id).app())
     return apps
 
 
-def _site(plan: RolePlan, link: Link) -> Site:
-    fleet = Fleet(link, plan.identity)
+def _site(plan: RolePlan, fleet: Fleet) -> Site:
     site = Site(fleet, configured_base_path=plan.options.http_base_path)
     metrics = Metrics(fleet, requests=site.requests, processes=partial(node_usage, plan.node_pid))
     site.add("/metrics", metrics.page)
@@ -107,7 +104,7 @@ def _config(app: Starlette) -> uvicorn.Config:
 
 async def _serve(
     plan: RolePlan, channel: ControlChannel | None, log: Logger, apps: dict[str, uvicorn.Config],
-    secure: SSLContext | None,
+    secure: SSLContext | None, router: RouterConnection,
 ) -> None:  # fmt: skip
     starting = set(apps)
 
@@ -124,6 +121,8 @@ async def _serve(
         asyncio.create_task(server.serve(sockets=[socket.socket(fileno=os.dup(plan.sockets[name]))]))
         for name, server in servers.items()
     ]
+    if plan.is_separate:
+        tasks.append(asyncio.create_task(router.keep_open()))
     if channel is not None:
         tasks.append(
             asyncio.create_task(serve_control(channel, partial(_follow, servers.get(MONITORING_LISTENER), log)))

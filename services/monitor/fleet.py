@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol
 
 from services.monitor.json_pages import members_of, written
 from services.monitor.link_loop import LinkLostError, LinkTimeoutError, Take, UnansweredError
-from services.shared.member.streams_told import STREAM_ENDPOINTS
+from services.shared.member.stream_endpoints import STREAM_ENDPOINTS
 from services.shared.records.record import record
 from services.shared.runtime.role_plan import Identity
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from socket import socket
 from typing import Final
 
@@ -66,7 +66,7 @@ class _Question:
 class Link:
     """Asks the router. `make` makes a connected socket whose other end the router takes; it may raise OSError."""
 
-    def __init__(self, make: Callable[[], socket]) -> None:
+    def __init__(self, make: Callable[[], Awaitable[socket]]) -> None:
         self._make = make
         self._inbox = f"_INBOX.{os.urandom(11).hex()}"
         self._count = 0
@@ -120,6 +120,12 @@ class Link:
         finally:
             self._waiting.pop(reply.encode(), None)
 
+    async def hold(self) -> None:
+        """Opens the link if necessary and returns when it has ended. Raises LinkLostError if it cannot be opened."""
+        await self._open_writer()
+        if self._reading is not None:
+            await asyncio.wait([self._reading])
+
     async def close(self) -> None:
         """Ends the link, and with it what still waits for an answer."""
         self._closed = True
@@ -138,7 +144,7 @@ class Link:
             if self._writer is not None:
                 return self._writer
             try:
-                reader, self._writer = await asyncio.open_connection(sock=self._make(), limit=LINE_BYTES_MAX)
+                reader, self._writer = await asyncio.open_connection(sock=await self._make(), limit=LINE_BYTES_MAX)
             except OSError as error:
                 raise LinkLostError(f"the router takes no link: {error}") from error
             self._writer.write(f"SUB {self._inbox}.* 1\r\n".encode())

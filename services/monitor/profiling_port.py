@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64decode
+from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from starlette.applications import Starlette
@@ -42,9 +43,9 @@ class Link(Protocol):
 
 
 class ProfilingPort:
-    """The pages of one node's port. `server_id` is that of its router."""
+    """The pages of one node's port. `server_id` returns that of its router."""
 
-    def __init__(self, link: Link, *, server_id: str) -> None:
+    def __init__(self, link: Link, *, server_id: Callable[[], str]) -> None:
         self._link = link
         self._server_id = server_id
 
@@ -94,7 +95,7 @@ class ProfilingPort:
         return Response(content, media_type="application/octet-stream", headers=headers)
 
     async def _ask(self, what: str, options: dict[str, Any], *, seconds: int = 0) -> dict[str, Any]:
-        subject = f"$SYS.REQ.SERVER.{self._server_id}.{what}"
+        subject = f"$SYS.REQ.SERVER.{self._server_id()}.{what}"
         answer = await self._link.request(subject, json.dumps(options).encode(), timeout_s=seconds + ANSWER_WITHIN_S)
         data: dict[str, Any] = json.loads(answer)["data"]
         return data

@@ -12,7 +12,6 @@ from services.resolver.store import ClaimsStore
 from services.shared.config.options.node import Options
 from services.shared.runtime.control import ControlChannel, Failed
 from services.shared.runtime.held_directory import DirectoryHeldError, hold_directory
-from services.shared.runtime.link_passing import RENDEZVOUS
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Level, Logger
 
@@ -23,8 +22,8 @@ TAKE_S = 2.0
 def run(plan: RolePlan) -> int:
     """Serves until told to stop; returns the exit code of the process."""
     operators = plan.options.operators
-    if plan.control is None or RENDEZVOUS not in plan.sockets or not operators.finds_accounts:
-        os.write(2, b"The resolver has to run beside the router of its node\n")
+    if plan.control is None or not operators.finds_accounts:
+        os.write(2, b"The resolver needs a supervisor, and a resolver directory or URL in the configuration\n")
         return 1
     channel = ControlChannel(plan.control)
 

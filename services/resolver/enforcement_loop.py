@@ -6,7 +6,7 @@ Promise: when `put` returns they are, or it says why not. What comes while other
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 
 import trio
 
@@ -25,10 +25,11 @@ class _Batch:
 
 
 class Enforcement:
-    """`send` tells the supervisor."""
+    """`send` tells the supervisor; `relay` tells the roles that have other supervisors, if there are any."""
 
     def __init__(self, send: Callable[[PutInForce], None], options: Options) -> None:
         self._send = send
+        self.relay: Callable[[Mapping[str, str]], Awaitable[str]] | None = None
         self._asked = itertools.count(1)
         self._turn = trio.Lock()
         self._next = _Batch()
@@ -40,6 +41,7 @@ class Enforcement:
         """These options are in force."""
         claims = {account.name: account.claims for account in options.accounts if account.claims is not None}
         claimed = [claims.jwt for claims in claims.values()]
+        self._tokens = {name: each.jwt for name, each in claims.items() if each.jwt}
         self.accounts = frozenset(name for name in claims if claims[name].jwt)
         """The accounts that are in force."""
         remotes = () if options.leafnodes is None else options.leafnodes.remotes
@@ -59,7 +61,14 @@ class Enforcement:
                 self._send(PutInForce(ask_id=next(self._asked), tokens=batch.tokens))
                 await self._answered.wait()
                 batch.is_over, batch.fault = True, self._fault
+                if self.relay is not None and not batch.fault:
+                    batch.fault = await self.relay(batch.tokens)
         return batch.fault
+
+    async def synchronize(self, removable: Collection[str]) -> str:
+        """Relays every JWT that is in force, and the removal of those of `removable` that are not."""
+        async with self._turn:
+            return await self.relay(dict.fromkeys(removable, "") | self._tokens) if self.relay is not None else ""
 
     def settled(self, outcome: ReloadOutcome) -> None:
         """The supervisor has answered."""

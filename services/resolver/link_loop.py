@@ -6,25 +6,26 @@ Promise: messages are handed over in order; a link that ended is replaced, and t
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from socket import socket
 from typing import Final
 
 import trio
 
 from services.resolver.deliveries import Deliveries, Delivery
+from services.shared.runtime.link_dialer import LinkDialer
+from services.shared.runtime.link_dialer_loop import dial_router
 
 AGAIN_S: Final = 0.05
 _READ_BYTES: Final = 1 << 16
 
 
 class Link:
-    """`make` makes a connected socket whose other end the router takes; it may raise OSError.
+    """`subjects` are subscribed to, each with its queue group or without one. `on_connect` is called for each new link."""
 
-    `subjects` are subscribed to, each with its queue group or without one.
-    """
-
-    def __init__(self, make: Callable[[], socket], subjects: Sequence[tuple[str, str]]) -> None:
-        self._make = make
+    def __init__(
+        self, dialer: LinkDialer, subjects: Sequence[tuple[str, str]], *, on_connect: Callable[[], None]
+    ) -> None:
+        self._dialer = dialer
+        self._on_connect = on_connect
         self._subscriptions = b"".join(
             f"SUB {subject} {queue} {sid}\r\n".encode() for sid, (subject, queue) in enumerate(subjects, start=1)
         )
@@ -41,11 +42,8 @@ class Link:
     async def run(self, take: Callable[[Sequence[Delivery]], Awaitable[None]]) -> None:
         """Hands over what comes, several messages at a time, for ever."""
         while True:
-            try:
-                stream = trio.SocketStream(trio.socket.from_stdlib_socket(self._make()))
-            except OSError:
-                await trio.sleep(AGAIN_S)
-                continue
+            stream = trio.SocketStream(trio.socket.from_stdlib_socket(await dial_router(self._dialer)))
+            self._on_connect()
             async with stream:
                 try:
                     await stream.send_all(self._subscriptions + b"PING\r\n")

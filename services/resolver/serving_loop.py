@@ -36,11 +36,12 @@ from services.shared.runtime.control import (
     TookOver,
 )
 from services.shared.runtime.control_loop import Order, run_control
-from services.shared.runtime.link_passing import RENDEZVOUS, send_link
+from services.shared.runtime.link_dialer import LinkDialer
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
+    from services.resolver.relay_loop import Relay
     from services.resolver.web_lookups_loop import WebLookups
 
 SECOND_NS: Final = 1_000_000_000
@@ -69,11 +70,27 @@ class Serving:
         self._inbox = f"_INBOX.{random.randbytes(11).hex()}"
         operators = plan.options.operators
         subjects = (*manner(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
-        self._link = Link(lambda: send_link(plan.sockets[RENDEZVOUS]), subjects)
+        self._dialer = LinkDialer(plan, log)
+        self._link = Link(self._dialer, subjects, on_connect=self._learn_identity)
+        self._relay = self._make_relay() if plan.is_separate else None
         self._lookups = Lookups(self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply))
         self._web = _web_lookups(operators, log) if operators.url else None
         self._heard = trio.Event()
         self._hears_until = 0.0
+
+    def _learn_identity(self) -> None:
+        self._info = server_info(self._options, self._dialer.identity)
+
+    def _make_relay(self) -> Relay:
+        from services.resolver.relay_loop import Relay  # Only a separately started resolver loads it.
+
+        relay = Relay(
+            self._dialer,
+            on_lookup=lambda account: self._nursery.start_soon(self._seek, account),
+            on_sync=lambda accounts: self._nursery.start_soon(self._synchronize, accounts),
+        )
+        self._enforcement.relay = relay.push
+        return relay
 
     def _make_desk(self, options: Options) -> Desk:
         directory = options.operators.directory or ClaimsDirectory(path="")
@@ -93,6 +110,8 @@ class Serving:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._link.run, self._take)
+            if self._relay is not None:
+                nursery.start_soon(self._relay.run)
             directory = self._options.operators.directory
             if directory is not None:
                 nursery.start_soon(self._expire if directory.is_cache else self._compare)
@@ -133,6 +152,8 @@ class Serving:
                 if not order.only_accounts:
                     self._read_again(order.options)
                     await self._renew_web(order.options)
+                    if self._relay is not None:
+                        self._relay.announce()
                 self._channel.send(TookOver(loaded_at_ns=order.loaded_at_ns))
             case ReloadOutcome():
                 self._enforcement.settled(order)
@@ -172,7 +193,21 @@ class Serving:
         """A user waits for this account."""
         if is_public(account, KeyKind.ACCOUNT):
             await self._enforce(await self._gather([account], far=True))
-        self._channel.send(AccountSought(account=account))
+        if self._relay is not None:
+            self._relay.lookup_done(account)
+        else:
+            self._channel.send(AccountSought(account=account))
+
+    async def _synchronize(self, accounts: Sequence[str]) -> None:
+        """Brings a separately started role that has these accounts up to date."""
+        for at in range(0, len(accounts), TOGETHER_MAX // 2):
+            await self._enforce(await self._gather(accounts[at : at + TOGETHER_MAX // 2], far=True))
+        directory = self._options.operators.directory
+        # Only a full directory can tell that an account was deleted.
+        is_full = directory is not None and not directory.is_cache
+        deleted = [account for account in accounts if is_full and not self._store.find(account)]
+        if fault := await self._enforcement.synchronize(deleted):
+            self._log.error(f"Failed to send account JWTs to the other roles: {fault}")
 
     async def _gather(self, accounts: Iterable[str], *, far: bool) -> dict[str, str]:
         """The JWTs of accounts, and of those that they import from, as far as they are not in force; `far` asks others."""

@@ -1,8 +1,8 @@
-"""A router as a member of a cluster: what it says of itself to other servers, and of them to whoever looks at it."""
+"""A router as a member of a cluster: what it says of itself to other servers."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 from services.router.admission.advertising import split_host_port
 from services.router.rules import (
@@ -17,8 +17,6 @@ from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.identity.permissions import Permissions
 from services.shared.member.routes.introduction import Member
-from services.shared.member.routes.peer import Peer
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import CLUSTER_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
@@ -52,16 +50,5 @@ def member(
         compression=cluster.compression.mode,
         tls=cluster.tls is not None,
         permissions=cluster.permissions or Permissions(),
+        keeps_streams=options.jetstream is not None,
     )
-
-
-def to_other_nodes(peers: Iterable[Peer], *, node_id: str) -> tuple[Peer, ...]:
-    """The connections that leave the node `node_id`, each with the node behind it, whichever of its processes that is."""
-    return tuple(_of_node(peer) for peer in peers if peer.info.node_id != node_id)
-
-
-def _of_node(peer: Peer) -> Peer:
-    info = peer.info
-    if not info.node_id:
-        return peer
-    return replace(peer, info=replace(info, server_id=info.node_id, server_name=info.node_name))

@@ -13,7 +13,6 @@ from services.router.admission.desk import Desk
 from services.router.census import Census
 from services.router.closed_ring import Closed, ClosedRing
 from services.router.lifecycle import log_closed, violation_text
-from services.router.links_loop import is_link
 from services.router.newcomers import arrived, note_prefix, unsettled_note_text
 from services.router.own_traffic import payload_text
 from services.router.system_events import SystemEvents
@@ -22,6 +21,7 @@ from services.shared.engine.forwarding import Event, Forwarding
 from services.shared.engine.handover import Arrival
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.events import Who
+from services.shared.member.role_link import is_link
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -114,7 +114,8 @@ class EventSink:
                 if self.on_served is not None:
                     self.on_served(event)
             case "slow":
-                self._log.info(f"{self._prefix(event[1])} - {event[2]}")
+                write = self._log.warn if is_link(event[1]) else self._log.info
+                write(f"{self._prefix(event[1])} - {event[2]}")
             case "spent":
                 _, cid, sid, most = event
                 name = sid.decode(errors="replace")
@@ -167,8 +168,6 @@ class EventSink:
                     self._events.leaf_ended(who, closed)
                 return
         newcomer = self._desk.forget(cid)
-        if is_link(cid):
-            return
         if newcomer is None and came_in:
             newcomer = arrived(cid, Arrival(*came_in))
         prefix = newcomer.log_prefix if newcomer is not None else ""

@@ -55,6 +55,7 @@ class Foundation:
 
 
 ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8
+CIDS_PER_ROUTER: Final = 10**12
 
 
 def lay_foundation(plan: RolePlan, log: Logger, *, entropy: bytes) -> Foundation:
@@ -86,6 +87,7 @@ def lay_foundation(plan: RolePlan, log: Logger, *, entropy: bytes) -> Foundation
         crew=crew_size(plan.options, processors=len(os.sched_getaffinity(0))),
     )
     let_others_go_first()
+    engine.skip_cids((plan.router_number - 1) * CIDS_PER_ROUTER)
     for name in rules.directory.accounts:
         engine.install_account(numbers.number(name), rules.mappings.get(name))
     if meets_servers(plan.options):

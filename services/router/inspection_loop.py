@@ -1,4 +1,4 @@
-"""What lets others look at a router: requests of the system account, links to the node's other roles, what has ended."""
+"""What lets others look at a router: requests of the system account, events, what has ended."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
@@ -14,7 +13,6 @@ import trio
 from services.router.admission.desk import Desk
 from services.router.admission.directory import Listener
 from services.router.closed_ring import ClosedRing
-from services.router.links_loop import links_loop
 from services.router.own_traffic import OwnTraffic
 from services.router.reload_requests import ReloadRequests
 from services.router.system_events import Speaker, SystemEvents, is_event
@@ -25,17 +23,18 @@ from services.shared.engine.forwarding import Event, Forwarding
 from services.shared.engine.views import AccountView
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.server_info import server_info
-from services.shared.member.streams_told import streams_subject
 from services.shared.records.record import replace
 from services.shared.runtime.control import ReloadOutcome
-from services.shared.runtime.link_passing import RENDEZVOUS
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import JETSTREAM_STATS
 
 if TYPE_CHECKING:
     from services.router.leafs.leaf_roster import LeafPeer
     from services.router.profile_requests_loop import ProfileRequests
+    from services.router.role_links.siblings_loop import Query, Report, Siblings
     from services.router.views.endpoints import RouterEndpoints
+    from services.router.views.sources import Sources
     from services.shared.member.gateways.remote_clusters import RemoteClusters
     from services.shared.member.routes.peer import Peer
     from services.shared.member.system_services import Asker
@@ -65,12 +64,12 @@ class Inspection:
         "_plan",
         "_profiles",
         "_reloads",
+        "_siblings",
         "_streams",
         "clusters",
         "events",
         "leafs",
         "peers",
-        "processes",
         "requests",
         "ring",
     )  # fmt: skip
@@ -90,10 +89,10 @@ class Inspection:
         self._next_message = next_message
         self._endpoints: RouterEndpoints | None = None
         self._nursery: trio.Nursery | None = None
+        self._siblings: Siblings | None = None
         self._profiles: ProfileRequests | None = None
         self._in_force = plan.options, plan.started_ns
         self.peers: Callable[[], Sequence[Peer]] = tuple
-        self.processes: Callable[[], Sequence[Peer]] = tuple
         self.leafs: Callable[[], Sequence[LeafPeer]] = tuple
         self.clusters: Callable[[], RemoteClusters | None] = lambda: None
         self.ring = ClosedRing(plan.options.max_closed_clients)
@@ -116,25 +115,49 @@ class Inspection:
         )  # fmt: skip
         self.requests.on_nudge = lambda: self.events.tell_statistics(now_ns=time.monotonic_ns())
 
-    def open(self, nursery: trio.Nursery) -> None:
-        """Answers from now on: in the system account; without one, in an account that only links are in."""
+    def open(self, nursery: trio.Nursery) -> int:
+        """Answers from now on, in the account whose number is returned: the system account, or else one for role links
+        only."""
         self._nursery = nursery
         name = self._desk.rules.directory.system_account
         number = self._numbers.number(name or NO_SYSTEM_ACCOUNT)
+        is_first = self.events.speaks_for_node = self._plan.router_number == 1
         if name is None:
             self._engine.install_account(number)
-        self.requests.listen(number)
+        if is_first:
+            self.requests.listen(number)
         if name is not None:
-            if self._has_streams:
-                subject = streams_subject(self._plan.identity.server_id)
-                self._own.subscribe(account=number, subject=subject, tag=_STREAMS_TAG)
+            if is_first and self._has_streams:
+                self._own.subscribe(account=number, subject=JETSTREAM_STATS, tag=_STREAMS_TAG)
             self.events.leafs_of = lambda account: sum(peer.account == account for peer in self.leafs())
             self.events.open(number)
-            nursery.start_soon(system_events_loop, self.events, name="system events")
+            if is_first:
+                nursery.start_soon(system_events_loop, self.events, name="system events")
         self._serve_accounts()
-        if RENDEZVOUS in self._plan.sockets:
-            rendezvous = self._plan.sockets[RENDEZVOUS]
-            nursery.start_soon(partial(links_loop, rendezvous, self._engine, account=number), name="links")
+        return number
+
+    def include(self, siblings: Siblings) -> None:
+        """Answers for the node's other routers, too."""
+        self._siblings = siblings
+        if self.events.speaks_for_node:
+            self.events.of_node = self._sources().of_node
+            siblings.on_account_change = self._accounts_changed
+
+    def _accounts_changed(self, accounts: Sequence[str]) -> None:
+        for account in accounts:
+            self.events.left(account)
+
+    def report(self, query: Query) -> Report:
+        """This router's part of the answer that another router of the node is putting together."""
+        from services.router.role_links.siblings_loop import Report
+        from services.router.views.node_counters import Counters
+        from services.shared.member.system_services import Asker
+
+        own = replace(self._sources(), siblings=tuple)
+        answer = (
+            self.requests.answer(query.endpoint, query.body, Asker(account=query.account)) if query.endpoint else b""
+        )
+        return Report(query.id, Counters.of(own.totals(), own.accounts()), answer)
 
     def follow(self, options: Options, *, loaded_ns: int) -> None:
         """Other options are in force since `loaded_ns`, wall time; the desk has their rules already."""
@@ -158,6 +181,8 @@ class Inspection:
             self._streams = event[7][event[6] :]
         elif is_event(event[1]):
             self.events.take(event, now_ns=time.monotonic_ns())
+        elif self._siblings is not None and self._nursery is not None:
+            self._nursery.start_soon(self.requests.take_for_node, event, self._siblings)
         else:
             self.requests.take(event)
 
@@ -177,9 +202,9 @@ class Inspection:
     def _statistics(self) -> bytes:
         from services.shared.member.system_services import ANYBODY
 
-        answer = self._load().answer(STATISTICS, b"", headers=b"", asker=ANYBODY)
+        answer = self._load().answer(STATISTICS, b"", asker=ANYBODY)
         assert answer is not None, "without filters everybody is meant"
-        return answer.body
+        return answer
 
     def _figures(self, name: str, view: AccountView, leafs: int) -> dict[str, Any]:
         from services.router.views.accstatz import connections_event
@@ -209,20 +234,23 @@ class Inspection:
             return self._endpoints
         # Only routers that somebody asks need this.
         from services.router.views.endpoints import RouterEndpoints
+
+        self._endpoints = RouterEndpoints(self._plan, self._sources(), next_message=self._next_message)
+        self._endpoints.follow(*self._in_force)
+        return self._endpoints
+
+    def _sources(self) -> Sources:
         from services.router.views.sources import Sources
 
-        sources = Sources(
+        return Sources(
             server_id=self._plan.identity.server_id, engine=self._engine, desk=self._desk, numbers=self._numbers,
             ring=self.ring, wall_ns=time.time_ns, unique_id=unique_id, peers=self.peers, leafs=self.leafs,
             clusters=self.clusters, known=self.events.known.names, reload=self._reloads.begin,
             profile=self._profile,
             is_leaving=lambda: self.events.is_leaving,
             streams=lambda: json.loads(self._streams),
-            processes=self.processes,
+            siblings=tuple if self._siblings is None else self._siblings.counters,
         )  # fmt: skip
-        self._endpoints = RouterEndpoints(self._plan, sources, next_message=self._next_message)
-        self._endpoints.follow(*self._in_force)
-        return self._endpoints
 
 
 def unique_id() -> str:

@@ -46,12 +46,12 @@ def greets_at_once(options: Options) -> bool:
     """
     cluster = clustered(options)
     dials = cluster is not None and bool(cluster.routes)
-    return engine_greets(options) and not dials and not awaits_streams(options)
+    return engine_greets(options) and not dials and options.fleet.routers == 1 and not awaits_streams(options)
 
 
 def awaits_streams(options: Options) -> bool:
     """Whether clients are let in only once the node's streams are open. In a cluster that may need other nodes."""
-    return options.jetstream is not None and options.cluster is not None and options.cluster.hidden
+    return options.jetstream is not None and clustered(options) is None
 
 
 def compile_rules(
@@ -116,8 +116,9 @@ def clustered(options: Options) -> ClusterOptions | None:
 
 
 def meets_servers(options: Options) -> bool:
-    """Whether there may be connections to other servers, which know accounts by name."""
-    return clustered(options) is not None or gatewayed(options) is not None or options.leafnodes is not None
+    """Whether there may be connections to other servers or role links, which know accounts by name."""
+    blocks = (clustered(options), gatewayed(options), options.leafnodes, options.jetstream)
+    return any(block is not None for block in blocks) or options.fleet.routers > 1 or options.operators.finds_accounts
 
 
 def gatewayed(options: Options) -> GatewayOptions | None:
@@ -185,8 +186,8 @@ def _urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
 def _mappings(options: Options, *, cluster: str) -> dict[str, Mappings | None]:
     """The compiled mappings by account; the top level's are those of the global account."""
     by_account = {GLOBAL_ACCOUNT: options.mappings} | {account.name: account.mappings for account in options.accounts}
-    of_streams = domain_mappings(options.jetstream.domain) if options.jetstream is not None else ()
-    return {name: compile_mappings((*own, *of_streams), cluster=cluster) for name, own in by_account.items()}
+    of_streams = domain_mappings(options)
+    return {name: compile_mappings((*own, *of_streams(name)), cluster=cluster) for name, own in by_account.items()}
 
 
 def _template(

@@ -26,6 +26,7 @@ from services.router.inspection_loop import Inspection, unique_id
 from services.router.own_traffic import OwnTraffic
 from services.router.reception import Reception
 from services.router.reload import Reloader
+from services.router.role_links.node_loop import OtherRoles
 from services.router.rules import (
     awaits_streams,
     clustered,
@@ -127,7 +128,7 @@ class Serving:
             engine=self.engine, desk=self.desk, census=foundation.census, numbers=self.numbers, tracer=tracer,
             ring=self.inspection.ring, events=self.inspection.events, log=self.log,
         )  # fmt: skip
-        self.sink.on_message = self.inspection.take
+        self.sink.on_message = self._take
         self.desk.on_admitted = self._admitted
         self.reception.on_lost = self._lost
         self.sink.on_served = self._measured
@@ -189,7 +190,7 @@ class Serving:
 
                 self.desk.endings = Endings()
                 nursery.start_soon(end_in_time, self.desk.endings, self.engine, self.log, name="endings")
-            self.inspection.open(nursery)
+            self._link_roles(nursery)
             if between_clusters is not None:
                 self._join_gateways(nursery, between_clusters)
             if layers is not None:
@@ -203,14 +204,31 @@ class Serving:
                 nursery.cancel_scope.cancel()
         self.engine.stop()
 
+    def _link_roles(self, nursery: trio.Nursery) -> None:
+        account = self.inspection.open(nursery)
+        self.roles = OtherRoles(self.plan, self.channel, self.engine, account=account, log=self.log)
+        if self.options.fleet.routers > 1:
+            self.roles.join_siblings(nursery, self.inspection, self._cluster_changed)
+        if self.roles.resolver is not None:
+            self.roles.resolver.on_lookup_done = self._account_search().over
+        self.inspection.requests.is_role = self.roles.links.is_role
+        self.sink.servers.append(self.roles.links)
+        self.roles.links.start(nursery, fail=self._fail)
+
+    def _take(self, event: Event) -> None:
+        if self.roles.resolver is None or not self.roles.resolver.take(event):
+            self.inspection.take(event)
+
     async def _open_doors(self, porters: Porters) -> None:
         """Lets clients in, after the servers that routes are configured to were dialled once and streams are open."""
         if self.cluster is not None:
             with trio.move_on_after(FIRST_ROUTES_S):
                 await self.cluster.dialling.tried.wait()
-            if awaits_streams(self.plan.options) and self.channel is not None and self.plan.incarnation == 0:
-                with trio.move_on_after(FIRST_STREAMS_S):
-                    await self._streams_ready.wait()
+        is_first_start = self.channel is not None and self.plan.incarnation == 0
+        if awaits_streams(self.plan.options) and is_first_start and not self.plan.is_separate:
+            with trio.move_on_after(FIRST_STREAMS_S):
+                await self._streams_ready.wait()
+        if clustered(self.plan.options) is not None:
             try:
                 self.doors.listen()
             except OSError as error:
@@ -243,14 +261,18 @@ class Serving:
                     self.leafs.retire()
                 if self.cluster is not None:
                     self.cluster.retire()
-                    self._show(self.cluster.mesh.face)
+                self._show(replace(self.face, leaving=True))
+                self.roles.enter_lame_duck()
                 self.nursery.start_soon(self._lame_duck, self.plan.options)
             case Reload():
                 self._reload(order.options, loaded_ns=order.loaded_at_ns)
+                self.roles.reloaded(self.options, file_read_ns=None if order.only_accounts else order.loaded_at_ns)
                 if self.channel is not None:
                     self.channel.send(TookOver(loaded_at_ns=order.loaded_at_ns))
             case ReloadOutcome():
                 self.inspection.reloaded(order)
+                if self.roles.resolver is not None:
+                    self.roles.resolver.settled(order)
             case StreamsReady():
                 self._streams_ready.set()
             case AccountSought():
@@ -293,7 +315,7 @@ class Serving:
     def _route_layers(self, options: Options) -> RouteLayers | None:
         """What routes have under their protocol; raises ValueError for files without use, and is None without a cluster."""
         cluster = clustered(options)
-        if cluster is None:
+        if cluster is None or self.plan.router_number > 1:
             return None
         # Only then are its modules needed.
         from services.shared.member.routes.membership import route_layers
@@ -311,7 +333,7 @@ class Serving:
 
     def _leaf_terms(self, options: Options, directory: Directory) -> LeafTerms | None:
         """The same of leaf nodes; None where there never were any."""
-        if options.leafnodes is None and self.leafs is None:
+        if (options.leafnodes is None and self.leafs is None) or self.plan.router_number > 1:
             return None
         from services.router.leafs.assembly import leaf_terms
 
@@ -321,7 +343,7 @@ class Serving:
         """Starts the routes."""
         options = clustered(self.options)
         assert options is not None, "there are layers for it"
-        from services.router.cluster import member, to_other_nodes
+        from services.router.cluster import member
         from services.shared.member.routes.membership import EngineCarrier, pooling
         from services.shared.member.routes.mesh import Mesh
         from services.shared.member.routes.mesh_loop import MeshLoops
@@ -329,11 +351,7 @@ class Serving:
         myself = member(
             self.options, options, identity=self.plan.identity, ports=self.plan.ports, gateway_url=self._gateway_url
         )
-        identity = self.plan.identity
-        node_id = identity.node_id or identity.server_id
-        self.carrier = EngineCarrier(
-            self.engine, self.numbers, self.options, options, node_id=node_id, keeper_id=identity.keeper_id
-        )
+        self.carrier = EngineCarrier(self.engine, self.numbers, self.options, options)
         directory = self.desk.rules.directory
         self.cluster = MeshLoops(
             Mesh(myself, pooling(options, directory.accounts, directory.system_account)), options,
@@ -343,9 +361,8 @@ class Serving:
         self.cluster.gateways = self.gateways
         self.sink.servers.append(self.cluster)
         mesh = self.cluster.mesh
-        if not options.hidden:
-            self.inspection.peers = lambda: to_other_nodes(mesh.peers, node_id=node_id)
-            self.inspection.processes = lambda: mesh.peers
+        self.inspection.peers = lambda: mesh.peers
+        self.roles.watch_routes(self.cluster)
         if not has_cluster_name(self.options):
             self.log.info(f"Cluster name is {mesh.name}")
         door = socket.socket(fileno=os.dup(self.plan.sockets[CLUSTER_LISTENER]))
@@ -391,6 +408,7 @@ class Serving:
             check=self._decide_later, log=self.log,
         )  # fmt: skip
         self.reception.leafs = self.leafs
+        self.roles.watch_hubs(self.leafs.desk.shared_domain)
         self.leafs.desk.wall_ns, self.leafs.desk.endings = time.time_ns, self.desk.endings
         self.leafs.desk.on_admitted = self._leaf_joined
         roster = self.leafs.roster
@@ -426,6 +444,7 @@ class Serving:
         """Tells clients what changed in the cluster, those who come and those who are there."""
         if shown_cluster(self.options) is None and self.gateways is None:
             return
+        self.roles.cluster_changed(face)
         renamed = face.name != self.face.name
         self._show(face)
         if self.leafs is not None:
@@ -474,5 +493,7 @@ class Serving:
         return self._search
 
     def _seek_account(self, account: str) -> None:
-        if self.channel is not None:
+        if self.roles.resolver is not None:
+            self.roles.resolver.look_up(account)
+        elif self.channel is not None:
             self.channel.send(SeekAccount(account=account))

@@ -124,10 +124,15 @@ class SystemEvents:
         self.leafs_of: Callable[[str], int] = lambda account: 0
         self.has_gateways = False
         self.is_leaving = False
+        self.speaks_for_node = True
+        """False in further routers, which report only their own clients' connects and disconnects."""
+        self.of_node: Callable[[str, AccountView], AccountView] = lambda name, view: view
 
     def open(self, account: int) -> None:
         """Tells this account from now on, and listens there for other servers."""
         self._account, self._audience = account, Audience(self._engine, account=account)
+        if not self.speaks_for_node:
+            return
         self._own.subscribe(account=account, subject=STATSZ_OF_ALL, tag=_STATSZ_TAG)
         self._own.subscribe(account=account, subject=SHUTDOWN_OF_ALL, tag=_SHUTDOWN_TAG)
 
@@ -139,7 +144,7 @@ class SystemEvents:
             self._news.append(_Came(cid, account, note))
 
     def left(self, account: str) -> None:
-        """A client went from this account to another one."""
+        """An account's number of connections has changed without a connect or disconnect in this router."""
         if self._account is not None:
             self._news.append(_Left(account))
 
@@ -213,7 +218,7 @@ class SystemEvents:
         self._account = self._audience = None
 
     def _say(self, subject: bytes) -> None:
-        if self._account is not None:
+        if self._account is not None and self.speaks_for_node:
             self._own.publish(account=self._account, subject=subject, body=compact(self._speaker.block()))
 
     # What others tell.
@@ -255,10 +260,10 @@ class SystemEvents:
         if not any(subject in wanted for name in names for subject in self._of(name).conns):
             return {}
         views = ((self._numbers.name(view.number), view) for view in self._engine.views.accounts())
-        return {name: view for name, view in views if name in names}
+        return {name: self.of_node(name, view) for name, view in views if name in names}
 
     def _tell_figures(self, account: str, counts: dict[str, AccountView], wanted: set[bytes], *, now_ns: int) -> None:
-        if account == GLOBAL_ACCOUNT:
+        if account == GLOBAL_ACCOUNT or not self.speaks_for_node:
             return
         self._pulse.told(account, now_ns)
         view = counts.pop(account, None)
@@ -275,6 +280,7 @@ class SystemEvents:
         if self._account is None:
             return
         views = {self._numbers.name(view.number): view for view in self._engine.views.accounts()}
+        views = {name: self.of_node(name, views[name]) for name in names if name in views}
         busy = {
             name: views[name] for name in names if name in views and (views[name].connections or self.leafs_of(name))
         }

@@ -8,15 +8,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from services.router.links_loop import is_link
 from services.router.own_traffic import OwnTraffic
 from services.shared.engine.forwarding import Event
 from services.shared.member.accounts import AccountNumbers
-from services.shared.member.streams_told import STREAM_ENDPOINTS
+from services.shared.member.stream_endpoints import STREAM_ENDPOINTS
+from services.shared.records.record import record
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
-    from services.router.views.endpoints import EncodedAnswer, RouterEndpoints
+    from services.router.role_links.siblings_loop import Siblings
+    from services.router.views.endpoints import RouterEndpoints
+    from services.shared.member.system_services import Asker
 
 SERVER_ENDPOINTS: Final = (
     "IDZ", "STATSZ", "VARZ", "SUBSZ", "CONNZ", "ROUTEZ", "GATEWAYZ", "LEAFZ", "ACCOUNTZ", "JSZ", "HEALTHZ",
@@ -38,9 +40,19 @@ OWN_REQUESTS: Final = (
 )
 """What every account may ask about itself (reference: security 8.6); the system account only the first."""
 
+_COUNTED: Final = (STATISTICS, "VARZ", "ACCOUNTZ", "ACCOUNT.INFO", "ACCOUNT.STATZ", "ACCOUNT.CONNS")
+"""The endpoints that show counters of clients."""
 _ACCOUNT_TOKEN: Final = 3
 _OWN_TAGS: Final = 1 << 16
 """Requests of accounts about themselves have tags from here on."""
+
+
+@record
+class _Request:
+    endpoint: str
+    headers: bytes
+    body: bytes
+    asker: Asker
 
 
 def requests_of(server_id: str, *, streams_elsewhere: bool = False) -> tuple[tuple[str, str], ...]:
@@ -61,7 +73,7 @@ class SystemRequests:
     `on_nudge` is called when somebody asks for statistics and does not say where to: then everybody is told.
     """
 
-    __slots__ = ("_load", "_log", "_names", "_numbers", "_own", "_served", "_subjects", "on_nudge")
+    __slots__ = ("_load", "_log", "_names", "_numbers", "_own", "_served", "_subjects", "is_role", "on_nudge")
 
     def __init__(
         self, own: OwnTraffic, *, numbers: AccountNumbers, server_id: str, load: Callable[[], RouterEndpoints],
@@ -73,6 +85,8 @@ class SystemRequests:
         self._served: set[int] = set()
         self._load = load
         self.on_nudge: Callable[[], None] = lambda: None
+        self.is_role: Callable[[int], bool] = lambda cid: False
+        """Whether a connection is the node's monitor or resolver."""
         self._subjects = requests_of(server_id, streams_elsewhere=streams_elsewhere)
         self._names = [name for _, name in self._subjects]
 
@@ -92,34 +106,52 @@ class SystemRequests:
 
     def take(self, event: Event) -> None:
         """Answers one request: a `deliver` event. Without a reply subject there is nobody to answer."""
-        _, tag, account, _, _, reply, *_ = event
-        if not reply:
-            if self._name(tag) == STATISTICS:
-                self.on_nudge()
+        request = self._read(event)
+        if request.asker.reply:
+            self._reply(request, self.answer(request.endpoint, request.body, request.asker))
+        elif request.endpoint == STATISTICS:
+            self.on_nudge()
+
+    async def take_for_node(self, event: Event, siblings: Siblings) -> None:
+        """The same in a node with several routers, whose clients all belong in the answer."""
+        from services.router.role_links.siblings_loop import Query
+        from services.router.views.merged_answers import MERGED, MergedRequest
+
+        request = self._read(event)
+        if request.endpoint not in MERGED or not request.asker.reply:
+            if request.endpoint in _COUNTED:
+                await siblings.ask(Query())
+            self.take(event)
             return
+        merged = MergedRequest(request.endpoint, request.body)
+        others = await siblings.ask(Query(endpoint=request.endpoint, account=request.asker.account, body=merged.body))
+        own = self.answer(request.endpoint, merged.body, request.asker)
+        self._reply(request, own and merged.merge(own, others))
+
+    def answer(self, endpoint: str, body: bytes, asker: Asker) -> bytes:
+        """This router's answer; empty if the request is not meant for it."""
         try:
-            answer = self._answer(event)
+            return self._load().answer(endpoint, body, asker=asker) or b""
         except Exception as error:
-            # Whoever only looks at a router must not be able to end it.
-            self._log.error(f"A request failed, {self._name(tag)}: {type(error).__name__}: {error}")
-            self._own.publish(account=account, subject=reply, body=FAILED)
-            return
-        if answer is not None:
-            self._own.publish(account=account, subject=reply, headers=answer.headers, body=answer.body)
+            # A monitoring request must not be able to end the router.
+            self._log.error(f"A request failed, {endpoint}: {type(error).__name__}: {error}")
+            return FAILED
 
-    def _name(self, tag: int) -> str:
-        return OWN_REQUESTS[(tag - _OWN_TAGS) % len(OWN_REQUESTS)][1] if tag >= _OWN_TAGS else self._names[tag]
+    def _reply(self, request: _Request, answer: bytes) -> None:
+        from services.shared.member.encoding import encoded  # Loaded late, like the endpoints.
 
-    def _answer(self, event: Event) -> EncodedAnswer | None:
-        # Imported here for the same reason as the endpoints.
-        from services.shared.member.system_services import Asker
+        if answer:
+            parts = encoded(answer, request_headers=request.headers) if request.headers else {"body": answer}
+            self._own.publish(account=request.asker.number, subject=request.asker.reply, **parts)
 
-        _, tag, account, sender, subject, reply, header_bytes, body = event
-        name = self._name(tag)
+    def _read(self, event: Event) -> _Request:
+        from services.shared.member.system_services import Asker  # Loaded late, like the endpoints.
+
+        _, tag, account, sender, subject, reply, header_bytes, message = event
         of_account = ""
         if tag >= _OWN_TAGS:
-            of_account = self._numbers.name(account)
-        elif name.startswith("ACCOUNT."):
+            name, of_account = OWN_REQUESTS[(tag - _OWN_TAGS) % len(OWN_REQUESTS)][1], self._numbers.name(account)
+        elif (name := self._names[tag]).startswith("ACCOUNT."):
             of_account = subject.decode(errors="replace").split(".")[_ACCOUNT_TOKEN]
-        asker = Asker(cid=sender, account=of_account, is_trusted=is_link(sender), number=account, reply=reply)
-        return self._load().answer(name, body[header_bytes:], headers=body[:header_bytes], asker=asker)
+        asker = Asker(cid=sender, account=of_account, is_trusted=self.is_role(sender), number=account, reply=reply)
+        return _Request(endpoint=name, headers=message[:header_bytes], body=message[header_bytes:], asker=asker)

@@ -31,7 +31,9 @@ class Announcements:
         """Records which roles are wanted up. `since` is RFC 3339, as everywhere here."""
         ports = {name: listener.port for name, listener in self._node.listeners.items()}
         roles = tuple(role.name for role in self._node.plan.roles)
-        self._record(SUPERVISOR, pid=self._node.pid, ports=ports, since=since, roles=roles)
+        # Separately started roles may share the directory.
+        name = f"{SUPERVISOR}-{roles[0]}" if self._node.is_separate and not self._node.rendezvous else SUPERVISOR
+        self._record(name, pid=self._node.pid, ports=ports, since=since, roles=roles)
 
     def role_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str) -> None:
         """Records that the role serves."""

@@ -9,11 +9,11 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
 from services.shared.config.options.node import Options
-from services.shared.records.record import field, record, replace
+from services.shared.records.record import field, record
 from services.shared.runtime import garbage
 from services.shared.runtime.commit import own_commit
 from services.shared.runtime.log_stream import LogTargetError
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
 EXIT_FAILED: Final = 1
 EXIT_BROKEN: Final = 70
-SECRET_BYTES: Final = 32
 TEMPORARY_DIR: Final = "/tmp"
 
 
@@ -51,6 +50,7 @@ class Launch:
     program: str = SERVER_PROGRAM
     argv: tuple[str, ...] = ()
     roles: tuple[RoleSpec, ...] = ROLES
+    is_separate: bool = False
     ahead: Mapping[str, ForkedRole] = field(default_factory=dict)
 
 
@@ -69,23 +69,21 @@ def run_node(launch: Launch) -> int:
     try:
         node = open_node(
             options, roles=launch.roles, program=launch.program, argv=launch.argv, started_ns=started_ns,
-            secret=os.urandom(SECRET_BYTES).hex(),
+            is_separate=launch.is_separate,
         )  # fmt: skip
     except StartError as error:
         _log_start(log, options, identity=_make_identity(options))
         log.write("FTL", str(error))
         log.close()
         return EXIT_FAILED
-    identities = _make_identities(options, node.plan.roles)
-    identity = identities[node.plan.roles[0].name]
+    identity = _make_identity(options)
     forked = {role: launch.ahead.get(role.name) or fork(role) for role in node.plan.roles}
     _end_unwanted(launch.ahead, wanted=forked.values())
 
     # From here on the roles have what they wait for; the rest is loaded beside them.
     running = {role.name: RoleProcess(role, process, incarnation=0) for role, process in forked.items()}
     for process in running.values():
-        own = identities[process.spec.name]
-        process.start(node.role_plan(process.spec, options=options, identity=own, incarnation=0))
+        process.start(node.role_plan(process.spec, options=options, identity=identity, incarnation=0))
     from services.supervisor.announcements import Announcements
     from services.supervisor.banner import monitor_lines
     from services.supervisor.children_loop import ChildrenLoop
@@ -94,7 +92,7 @@ def run_node(launch: Launch) -> int:
     announcements = Announcements(node, log, _open_run_dir(options, log))
     loop = ChildrenLoop(
         node,
-        identities=identities,
+        identity=identity,
         running=running,
         log=log,
         announcements=announcements,
@@ -127,22 +125,6 @@ def _make_identity(options: Options) -> Identity:
     from services.shared.runtime.node_identity import make_identity  # loads a library for the keys: 4 ms
 
     return make_identity(server_name=options.server_name)
-
-
-def _make_identities(options: Options, roles: Sequence[RoleSpec]) -> dict[str, Identity]:
-    """By role. The first router's is that of the node, which the other roles share; further servers have their own."""
-    identity = _make_identity(options)
-    identities = {role.name: identity for role in roles}
-    for role in roles:
-        if role.is_member and role.number != 1:
-            from services.shared.runtime.node_identity import make_identity
-            from services.supervisor.fellows import name_of
-
-            own = make_identity(server_name=name_of(options.server_name, role))
-            identities[role.name] = replace(own, node_id=identity.server_id, node_name=identity.server_name)
-            if role.number == 0:
-                identities[roles[0].name] = replace(identity, keeper_id=own.server_id)
-    return identities
 
 
 def _log_start(log: LogWriter, options: Options, *, identity: Identity) -> None:

@@ -12,7 +12,6 @@ import os
 import select
 import signal
 import time
-from collections.abc import Mapping
 from typing import Final, assert_never
 
 from services.shared.runtime.control import (
@@ -65,14 +64,14 @@ class ChildrenLoop:
         self,
         node: Node,
         *,
-        identities: Mapping[str, Identity],
+        identity: Identity,
         running: dict[str, RoleProcess],
         log: LogWriter,
         announcements: Announcements,
         reloader: Reloader,
     ) -> None:
         self._node = node
-        self._identities = identities
+        self._identity = identity
         self._running = running
         self._log = log
         self._announcements = announcements
@@ -218,8 +217,7 @@ class ChildrenLoop:
             if reloaded.changes is not None:
                 process.send(ChangeAccounts(changes=reloaded.changes, loaded_at_ns=settling.loaded_at_ns))
                 continue
-            options = self._node.options_for(process.spec, reloaded.options)
-            process.send(ReloadOrder(options=options, loaded_at_ns=settling.loaded_at_ns))
+            process.send(ReloadOrder(options=reloaded.options, loaded_at_ns=settling.loaded_at_ns))
 
     def _settle(self, settling: Settling) -> None:
         """The reload is done."""
@@ -403,9 +401,7 @@ class ChildrenLoop:
         process = RoleProcess(spec, fork(spec), incarnation=self._incarnations[name])
         self._running[name] = process
         options, incarnation = self._reloader.options, process.incarnation
-        process.start(
-            self._node.role_plan(spec, options=options, identity=self._identities[name], incarnation=incarnation)
-        )
+        process.start(self._node.role_plan(spec, options=options, identity=self._identity, incarnation=incarnation))
 
 
 def _now() -> str:

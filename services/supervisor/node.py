@@ -7,17 +7,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
 from services.shared.records.record import record
-from services.shared.runtime.link_passing import RENDEZVOUS
+from services.shared.runtime.link_passing import RENDEZVOUS, sibling_rendezvous
 from services.shared.runtime.role_plan import Identity, RolePlan
 from services.supervisor.plan import NodePlan
-from services.supervisor.roles import RoleSpec
+from services.supervisor.roles import LINKS_FROM, LINKS_TO, RoleSpec
 
-if TYPE_CHECKING:
-    from services.supervisor.fellows import Fellowship
+
+@record(kw_only=False)
+class Rendezvous:
+    """The socket pair over which a router is passed its role links."""
+
+    router_end: int
+    role_end: int
 
 
 @record
@@ -34,15 +38,15 @@ class OpenListener:
 class Node:
     """`program` names the executable in messages and file names; `started_ns` is the wall clock.
 
-    `rendezvous` has both ends of the rendezvous for links, by `RoleSpec.link`, or nothing. `own_listeners` are those that a
-    role has for itself, by role and name, `fellowship` is set where several roles are servers.
+    `rendezvous` is by router number. `own_listeners` are those of further routers, by role and name. `is_separate`: this
+    supervisor runs only one of the node's roles.
     """
 
     plan: NodePlan
     listeners: Mapping[str, OpenListener]
     own_listeners: Mapping[str, Mapping[str, OpenListener]]
-    fellowship: Fellowship | None
-    rendezvous: Mapping[str, int]
+    rendezvous: Mapping[int, Rendezvous]
+    is_separate: bool
     program: str
     argv: tuple[str, ...]
     pid: int
@@ -53,11 +57,14 @@ class Node:
         """What this incarnation of the role is told; the descriptors in it are the supervisor's."""
         listeners = {**self.listeners, **self.own_listeners.get(spec.name, {})}
         sockets = {name: listeners[name].fd for name in spec.listeners if name in listeners}
-        if spec.link in self.rendezvous:
-            sockets[RENDEZVOUS] = self.rendezvous[spec.link]
+        if spec.link == LINKS_TO:
+            sockets[RENDEZVOUS] = self.rendezvous[spec.number].router_end
+            sockets |= {sibling_rendezvous(lower): self.rendezvous[lower].role_end for lower in range(1, spec.number)}
+        elif spec.link == LINKS_FROM and self.rendezvous:
+            sockets[RENDEZVOUS] = self.rendezvous[1].role_end
         return RolePlan(
             role=spec.name,
-            options=self.options_for(spec, options),
+            options=options,
             identity=identity,
             sockets=sockets,
             ports={name: listener.port for name, listener in listeners.items()},
@@ -66,11 +73,9 @@ class Node:
             incarnation=incarnation,
             argv=self.argv,
             git_commit=self.commit,
+            router_number=max(spec.number, 1),
+            is_separate=self.is_separate,
         )
-
-    def options_for(self, spec: RoleSpec, options: Options) -> Options:
-        """The node's options as this role gets them."""
-        return options if self.fellowship is None else self.fellowship.options_for(spec, options)
 
     def ports_of(self, spec: RoleSpec) -> dict[str, int]:
         """The ports that a role listens on, by listener."""

@@ -7,19 +7,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
 from services.shared.runtime.commit import own_commit
 from services.shared.runtime.link_passing import make_rendezvous
 from services.shared.runtime.listeners import USUAL, ListenError, Manner, join_host_port, open_listener
-from services.shared.runtime.role_plan import CLUSTER_LISTENER
-from services.supervisor.node import Node, OpenListener
+from services.supervisor.node import Node, OpenListener, Rendezvous
 from services.supervisor.plan import ListenerSpec, NodePlan, PlanError, plan_node
-from services.supervisor.roles import LINKS_FROM, LINKS_TO, RoleSpec
-
-if TYPE_CHECKING:
-    from services.supervisor.fellows import Fellowship
+from services.supervisor.roles import LINKS_TO, RoleSpec
 
 
 class StartError(Exception):
@@ -27,12 +22,15 @@ class StartError(Exception):
 
 
 def open_node(
-    options: Options, *, roles: tuple[RoleSpec, ...], program: str, argv: tuple[str, ...], started_ns: int, secret: str
+    options: Options,
+    *,
+    roles: tuple[RoleSpec, ...],
+    program: str,
+    argv: tuple[str, ...],
+    started_ns: int,
+    is_separate: bool,
 ) -> Node:
-    """Writes the pid file and opens the listeners of this process's node. Raises StartError.
-
-    `secret` nobody can guess: several servers in the node know each other by it.
-    """
+    """Writes the pid file and opens the listeners of this process's node. Raises StartError."""
     if options.pid_file:
         try:
             write_pid_file(options.pid_file)
@@ -45,13 +43,12 @@ def open_node(
     except PlanError as error:
         raise StartError(str(error)) from error
     listeners = {listener.name: _open_listener(listener) for listener in plan.listeners}
-    own, fellowship = _fellows(plan, options, listeners=listeners, secret=secret)
     return Node(
         plan=plan,
         listeners=listeners,
-        own_listeners=own,
-        fellowship=fellowship,
-        rendezvous=dict(zip((LINKS_TO, LINKS_FROM), make_rendezvous(), strict=True)) if plan.has_links else {},
+        own_listeners={role.name: _shared_listeners(role, plan, listeners) for role in plan.roles if role.number > 1},
+        rendezvous={role.number: Rendezvous(*make_rendezvous()) for role in plan.roles if role.link == LINKS_TO},
+        is_separate=is_separate,
         program=program,
         argv=argv,
         pid=os.getpid(),
@@ -60,25 +57,10 @@ def open_node(
     )
 
 
-def _fellows(
-    plan: NodePlan, options: Options, *, listeners: Mapping[str, OpenListener], secret: str
-) -> tuple[dict[str, dict[str, OpenListener]], Fellowship | None]:
-    """What several servers in one node have of their own: listeners by role, and how they find each other."""
-    members = [role for role in plan.roles if role.is_member]
-    if len(members) < 2:
-        return {}, None
-    # Loaded only where there are several.
-    from services.supervisor.fellows import Fellowship, own_listeners, reachable
-
-    ports = {name: listener.port for name, listener in listeners.items()}
-    own: dict[str, dict[str, OpenListener]] = {}
-    addresses = {}
-    for role in members:
-        specs = own_listeners(role, options, open_ports=ports)
-        own[role.name] = {spec.name: _open(spec, port=spec.port, manner=spec.manner) for spec in specs}
-        route = (own[role.name] if CLUSTER_LISTENER in own[role.name] else listeners)[CLUSTER_LISTENER]
-        addresses[role.name] = reachable(route.bound_host, route.port)
-    return own, Fellowship(addresses=addresses, secret=secret)
+def _shared_listeners(role: RoleSpec, plan: NodePlan, first: Mapping[str, OpenListener]) -> dict[str, OpenListener]:
+    """A further router's own sockets on the client ports. The kernel spreads connections over them."""
+    shared = (spec for spec in plan.listeners if spec.name in role.listeners)
+    return {spec.name: _open(spec, port=first[spec.name].port, manner=spec.manner) for spec in shared}
 
 
 def write_pid_file(path: str) -> None:

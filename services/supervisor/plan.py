@@ -17,9 +17,10 @@ from services.shared.runtime.role_plan import (
     MONITORING_LISTENER,
     NATS_LISTENER,
     PROFILE_LISTENER,
+    ROUTER_ROLE,
     WEBSOCKET_LISTENER,
 )
-from services.supervisor.roles import JETSTREAM, LINKS_FROM, LINKS_TO, RESOLVER, ROLES, RoleSpec
+from services.supervisor.roles import JETSTREAM, RESOLVER, ROLES, RoleSpec
 
 UP_HTTP_PORT: Final = 8222
 UP_DATA_DIR: Final = "data"
@@ -69,11 +70,6 @@ class NodePlan:
     roles: tuple[RoleSpec, ...]
     listeners: tuple[ListenerSpec, ...]
 
-    @property
-    def has_links(self) -> bool:
-        """Whether some role makes links and another takes them."""
-        return {LINKS_TO, LINKS_FROM} <= {role.link for role in self.roles}
-
 
 def plan_node(options: Options, *, roles: tuple[RoleSpec, ...] = ROLES) -> NodePlan:
     """The plan of a node with these roles to choose from. Raises PlanError."""
@@ -82,10 +78,7 @@ def plan_node(options: Options, *, roles: tuple[RoleSpec, ...] = ROLES) -> NodeP
     names |= {JETSTREAM} if options.jetstream is not None else set()
     names |= {RESOLVER} if options.operators.finds_accounts else set()
     started = tuple(
-        each
-        for role in roles
-        if not role.needs or not names.isdisjoint(role.needs)
-        for each in _copies(role, options.fleet.routers)
+        each for role in roles if not role.needs or not names.isdisjoint(role.needs) for each in _copies(role, options)
     )
     if not started:
         wanting = ", ".join(f"{role.name} (needs {_shown_need(role)})" for role in roles)
@@ -100,22 +93,42 @@ def _shown_need(role: RoleSpec) -> str:
     )
 
 
-def _copies(role: RoleSpec, routers: int) -> tuple[RoleSpec, ...]:
-    """A role as it is; a router as often as wanted. The first takes the links of the node's other roles."""
+def _copies(role: RoleSpec, options: Options) -> tuple[RoleSpec, ...]:
+    """A role as it is; a router as often as configured. Further routers serve clients only."""
     if role.number == 0:
         return (role,)
+    # Leafnodes may connect to the WebSocket port, and only the first router takes them.
+    takes_leafs = options.leafnodes is not None and options.leafnodes.port != 0
+    shared = (NATS_LISTENER,) if takes_leafs else (NATS_LISTENER, WEBSOCKET_LISTENER)
     more = (
-        replace(role, name=f"{role.name}-{number}", comm=f"{role.comm}-{number}", link="", number=number)
-        for number in range(2, routers + 1)
+        replace(role, name=f"{role.name}-{number}", comm=f"{role.comm}-{number}", listeners=shared, number=number)
+        for number in range(2, options.fleet.routers + 1)
     )
     return (role, *more)
 
 
 def options_for_up(options: Options) -> Options:
-    """The options of `natsfleet up`: those given, else monitoring on 8222 and data in ./data."""
+    """The options of `natsfleet up`: those given, else monitoring on 8222, data in ./data, and JetStream.
+
+    JetStream stays off if it is explicitly disabled, or if the node joins other servers, whose JetStream it would affect.
+    """
     monitored = options.http_port != 0 or options.https_port != 0
     fleet = options.fleet if options.fleet.data_dir else replace(options.fleet, data_dir=UP_DATA_DIR)
+    is_standalone = options.cluster is None and options.gateway is None and options.leafnodes is None
+    if options.jetstream is None and is_standalone and not options.jetstream_disabled:
+        from services.shared.config.options.jetstream import JetStreamOptions
+
+        options = replace(options, jetstream=JetStreamOptions(), store_dir=options.store_dir or fleet.data_dir)
     return replace(options, http_port=options.http_port if monitored else UP_HTTP_PORT, fleet=fleet)
+
+
+def options_for_role(options: Options, *, role: str) -> Options:
+    """The options of a separately started role. The router keeps the configured pid and log files; the others get their
+    own."""
+    if role == ROUTER_ROLE:
+        return options
+    log = replace(options.log, log_file=options.log.log_file and f"{options.log.log_file}.{role}")
+    return replace(options, pid_file=options.pid_file and f"{options.pid_file}.{role}", log=log)
 
 
 def client_manner(options: Options) -> Manner:

@@ -25,7 +25,7 @@ class RoleSpec:
     a lame duck node ends when they have finished. `link` says which end of the node's rendezvous for links it gets
     (`shared.runtime.link_passing`): it makes them (`from`) or takes them (`to`).
     Roles of a lower `stop_stage` are gone before the next are asked. `number` counts the routers of a node from 1 and is 0
-    for all others. Of another role that is a server of the cluster, too, `suffix` is what its name ends in.
+    for all others.
     """
 
     name: str
@@ -38,12 +38,6 @@ class RoleSpec:
     stop_stage: int = 0
     stop_grace_ns: int = 5_000_000_000
     number: int = 0
-    suffix: str = ""
-
-    @property
-    def is_member(self) -> bool:
-        """Whether it is a server of the cluster by itself."""
-        return self.number > 0 or bool(self.suffix)
 
 
 ROLES: Final = (
@@ -61,10 +55,9 @@ ROLES: Final = (
         name="jetstream_node",
         module="services.jetstream_node.app",
         comm="nf-jetstream",
-        listeners=("cluster",),
         needs=(JETSTREAM,),
         essential=True,
-        suffix="-js",
+        link=LINKS_FROM,
     ),
     RoleSpec(
         name="resolver",

@@ -8,6 +8,7 @@ use crate::fib::{Interest, Place, Routes};
 use crate::hash::{seeded, BytesMap};
 use crate::imports::Imports;
 use crate::mapping::Mappings;
+use crate::reserved::Guard;
 
 /// Most bytes that remembered routes of one account may take.
 const ROUTES_BYTES_MAX: usize = 64 << 20;
@@ -39,8 +40,10 @@ pub struct Account {
     pub(crate) answers: Option<Box<[u8]>>,
     /// The same as `local` for its leaf nodes, by the number of their cluster; 0 is those without.
     pub(crate) behind: BTreeMap<u32, BytesMap<u32>>,
-    /// The same for its hubs. Only the role that keeps this node's streams is told.
+    /// The same for hubs and routes. Only the other routers of this node are told.
     pub(crate) above: BytesMap<u32>,
+    /// The same for the other routers of this node. Only routes are told.
+    pub(crate) siblings: BytesMap<u32>,
     /// Subscriptions of this server by `subject` or `subject queue`, counted while other servers are told of them.
     pub(crate) local: BytesMap<u32>,
     /// The same for the whole cluster, while other clusters are told: this server counts once, every other one once.
@@ -100,10 +103,17 @@ impl Account {
             answers: None,
             behind: BTreeMap::new(),
             above: BytesMap::with_hasher(seeded(seed)),
+            siblings: BytesMap::with_hasher(seeded(seed)),
             local: BytesMap::with_hasher(seeded(seed)),
             cluster_wide: BytesMap::with_hasher(seeded(seed)),
             newest_sub_ns: 0,
         }
+    }
+
+    /// Which messages may be published on a subject of this account.
+    #[inline]
+    pub(crate) fn guard(&self, subject: &[u8]) -> Guard {
+        Guard::of(self.system, subject)
     }
 
     pub(crate) fn lookups(&self) -> Lookups {

@@ -25,11 +25,12 @@ pub enum Kind {
     Streams,
     /// Another server of the cluster, which speaks the route protocol.
     Route,
-    /// The role of this node that keeps streams. It is a server of the cluster, too, but for hubs and other clusters a part of
-    /// this one.
-    Keeper,
-    /// Another server of the cluster that keeps streams.
-    KeeperElsewhere,
+    /// In a router: the role link to the node's jetstream_node.
+    JetStream,
+    /// In a jetstream_node: the role link to the node's first router.
+    Router,
+    /// In a router: the role link to another router of the same node.
+    Sibling,
     /// A leaf node: this server is its hub.
     LeafBelow,
     /// The hub that this server is a leaf node of.
@@ -47,8 +48,9 @@ impl Kind {
             "client" => Self::Client,
             "link" => Self::Link,
             "route" => Self::Route,
-            "keeper" => Self::Keeper,
-            "keeper_elsewhere" => Self::KeeperElsewhere,
+            "jetstream" => Self::JetStream,
+            "router" => Self::Router,
+            "sibling" => Self::Sibling,
             "leaf_below" => Self::LeafBelow,
             "leaf_above" => Self::LeafAbove,
             "gateway_out" => Self::GatewayOut,
@@ -59,12 +61,17 @@ impl Kind {
 
     /// A server of the cluster.
     pub(crate) fn is_route(self) -> bool {
-        matches!(self, Self::Route | Self::Keeper | Self::KeeperElsewhere)
+        self == Self::Route
     }
 
-    /// It keeps streams of this cluster.
-    pub(crate) fn keeps_streams(self) -> bool {
-        matches!(self, Self::Keeper | Self::KeeperElsewhere)
+    /// A role link that speaks route frames.
+    pub(crate) fn is_role_link(self) -> bool {
+        matches!(self, Self::JetStream | Self::Router | Self::Sibling)
+    }
+
+    /// This process, or another one of the same node.
+    pub(crate) fn is_in_node(self) -> bool {
+        self.is_role_link() || matches!(self, Self::Internal | Self::Link | Self::Streams)
     }
 
     /// A leaf node connection, whichever side is the hub.
@@ -77,7 +84,7 @@ impl Kind {
         matches!(self, Self::GatewayOut | Self::GatewayIn)
     }
 
-    /// Another server, not a client nor a part of this one.
+    /// It speaks a server protocol: another server, or a role link.
     pub(crate) fn is_server(self) -> bool {
         !matches!(self, Self::Client | Self::Internal | Self::Link | Self::Streams)
     }
@@ -195,8 +202,10 @@ pub struct Admission {
     pub peer_hash: Box<[u8]>,
     /// A server of another cluster tells everything that it wants from the start.
     pub interest_only: bool,
-    /// The server is another process of this node: what goes to and fro counts neither for this server nor for accounts.
-    pub within_node: bool,
+    /// The server at the other end of a route has JetStream enabled.
+    pub jetstream: bool,
+    /// It is natsfleet, so it throttles its own publishers when asked to.
+    pub natsfleet: bool,
 }
 
 impl Default for Admission {
@@ -224,7 +233,8 @@ impl Default for Admission {
             origins: Origins::default(),
             peer_hash: Box::default(),
             interest_only: false,
-            within_node: false,
+            jetstream: false,
+            natsfleet: false,
         }
     }
 }
@@ -341,6 +351,9 @@ pub struct Conn {
     pub(crate) batch: Batch,
     /// A full socket is to be tried once more, since being late was forgiven.
     pub(crate) again: bool,
+    /// It has made a wildcard subscription that overlaps its deny list. As in nats-server, consumer deliveries are checked
+    /// against that list from then on.
+    pub(crate) filters_deliveries: bool,
 }
 
 impl Conn {
@@ -379,6 +392,7 @@ impl Conn {
             stuck_pending: 0,
             batch: Batch::default(),
             again: false,
+            filters_deliveries: false,
         }
     }
 
@@ -401,6 +415,7 @@ impl Conn {
         match self.kind {
             kind if kind.is_leaf() => Dialect::Leaf,
             kind if kind.is_gateway() => Dialect::Gateway,
+            kind if kind.is_role_link() => Dialect::RoleLink,
             _ if self.names_accounts() => Dialect::Route,
             _ => Dialect::Account,
         }

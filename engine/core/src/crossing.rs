@@ -21,6 +21,7 @@ use crate::imports::{
 };
 use crate::mapping::Mapped;
 use crate::message::{push_tail, Message};
+use crate::reserved::{is_delivery, may_be_stream_output, Guard};
 use crate::slab::Slab;
 use crate::subject;
 use crate::trace_headers::{set_header, DESTINATION, DISABLED};
@@ -31,8 +32,6 @@ const HOPS_MAX: u32 = 32;
 const CROSSINGS_MAX: u32 = 1024;
 /// How long an answer may be answered, when it asks for that.
 const COUNTER_QUESTION_NS: u64 = 120_000_000_000;
-/// Acknowledgements name their server themselves and cross as they are.
-const ACKNOWLEDGEMENT: &[u8] = b"$JS.ACK.";
 
 /// What all accounts import from each other.
 #[derive(Debug)]
@@ -108,6 +107,7 @@ impl Engine {
             self.recount_abroad(account, true);
         }
         self.retell_all_leafs();
+        self.jetstream.rules_changed();
     }
 
     fn remove_imports(&mut self, number: u32) {
@@ -182,17 +182,31 @@ impl Engine {
         if let Some(imported) = &account.imported {
             imported.services.matching(subject, |found| route.services.extend_from_slice(found));
         }
-        let Some(importers) = &account.importers else { return };
+        self.for_each_importer(number, subject, |importer, local| {
+            let Some(account) = self.accounts.get(importer as usize) else { return };
+            let guard = account.guard(local);
+            if guard.is_internal() {
+                return;
+            }
+            self.add_targets(importer, local, route);
+            if !account.leafs.is_empty() || self.jetstream.slot().is_some() {
+                // A stream import lets an account watch API requests, not execute them.
+                let receives = |kind: Kind| kind.is_leaf() || (kind == Kind::JetStream && guard == Guard::Open);
+                self.add_peers(importer, local, route, receives);
+            }
+        });
+    }
+
+    /// Visits each account that has a stream import of `subject`, with the subject as it is called there.
+    pub(crate) fn for_each_importer(&self, number: u32, subject: &[u8], mut visit: impl FnMut(u32, &[u8])) {
+        let Some(importers) = self.accounts.get(number as usize).and_then(|a| a.importers.as_ref()) else { return };
         let mut local = Vec::new();
         importers.matching(subject, |found| {
             for (importer, at) in found.iter().filter_map(|&id| self.crossings.streams.get(id)).copied() {
                 let imported = self.accounts.get(importer as usize).and_then(|account| account.imported.as_ref());
                 let Some(stream) = imported.and_then(|i| i.imports.streams.get(at as usize)) else { continue };
                 stream.home.apply(subject, &mut |_| 0, &mut local);
-                self.add_targets(importer, &local, route);
-                if self.accounts.get(importer as usize).is_some_and(|account| !account.leafs.is_empty()) {
-                    self.add_peers(importer, &local, route, Kind::is_leaf);
-                }
+                visit(importer, &local);
             }
         });
     }
@@ -339,7 +353,7 @@ impl Engine {
 
     /// A reply subject of our own for the message, unless it wants no answer or names one that holds everywhere.
     fn open_reply(&mut self, message: &Message<'_>, response: Response) -> Option<(Ticket, Box<[u8]>)> {
-        if message.reply.is_empty() || message.reply.starts_with(ACKNOWLEDGEMENT) {
+        if message.reply.is_empty() || is_delivery(message.reply) {
             return None;
         }
         let opened = self.crossings.responses.open(response, message.now_ns);
@@ -350,7 +364,7 @@ impl Engine {
     }
 
     /// The subject after an account's mappings; `None` when they drop the message, or when nothing can have that subject.
-    fn mapped(&mut self, account: u32, subject: Vec<u8>) -> Option<Vec<u8>> {
+    pub(crate) fn mapped(&mut self, account: u32, subject: Vec<u8>) -> Option<Vec<u8>> {
         let mappings = self.accounts.get(account as usize)?.mappings.clone();
         let mut mapped = Vec::new();
         let roll = self.rng.below(100);
@@ -446,7 +460,9 @@ impl Engine {
 
     fn bring_home(&mut self, message: &Message<'_>) -> u64 {
         let (account, now_ns) = (message.account, message.now_ns);
-        let found = self.crossings.responses.answer(account, message.subject, message.body.len(), now_ns);
+        // An empty response ends a stream of them, but an empty stored message must not end a pull.
+        let bytes = message.body.len() + usize::from(is_delivery(message.reply));
+        let found = self.crossings.responses.answer(account, message.subject, bytes, now_ns);
         let Some((ticket, mut response)) = found else { return 0 };
         if let Some(timed) = response.timed.take() {
             let conn = self.conns.get(message.from).filter(|conn| conn.kind == Kind::Client);
@@ -475,7 +491,9 @@ impl Engine {
             header_bytes: message.header_bytes,
             body: message.body,
         };
-        let delivered = self.deliver_abroad(message, &home, None);
+        // The server that answered could not see where the reply subject leads.
+        let message = Message { is_stream_output: may_be_stream_output(message.reply), ..*message };
+        let delivered = self.deliver_abroad(&message, &home, None);
         if delivered == 0 {
             self.crossings.responses.close(ticket);
             if let Some((ticket, _)) = open {

@@ -28,10 +28,10 @@ use crate::mapping::Mappings;
 use crate::msgtrace::Tracing;
 use crate::outlet::LINK_PENDING_MAX;
 use crate::permit::Permit;
+use crate::role_link::{JetStreamLink, RouterLink};
 use crate::runs::Tail;
 use crate::slab::Slab;
 use crate::spares::Spares;
-use crate::streams::Watched;
 use crate::totals::Totals;
 
 /// New output that one receiver, or all together, may collect before the drive is asked to flush in the middle of an
@@ -86,6 +86,8 @@ pub struct Settings {
     pub routes: bool,
     /// The same of other clusters. Then `routes` must be set, too.
     pub gateways: bool,
+    /// The same of other routers of this node. Then `routes` must be set, too.
+    pub siblings: bool,
 }
 
 impl Default for Settings {
@@ -108,6 +110,7 @@ impl Default for Settings {
             conns_max: 65_536,
             routes: false,
             gateways: false,
+            siblings: false,
         }
     }
 }
@@ -138,7 +141,7 @@ pub struct Engine {
     pub(crate) conns: Slab<Conn>,
     pub(crate) subs: Slab<Sub>,
     pub(crate) by_cid: HashMap<u64, u32>,
-    /// Connections to other servers of the cluster.
+    /// Routes and role links that are told of the interest here.
     pub(crate) peers: Vec<u32>,
     /// How many leaf node connections are up.
     pub(crate) leafs: u32,
@@ -163,6 +166,7 @@ pub struct Engine {
     /// Memory of output that has left.
     pub(crate) spares: Spares,
     pub(crate) scratch: Vec<u8>,
+    pub(crate) line: Vec<u8>,
     pub(crate) tails: Vec<Tail>,
     pub(crate) stall: bool,
     pub(crate) full: bool,
@@ -170,10 +174,11 @@ pub struct Engine {
     pub(crate) fresh_bytes: usize,
     /// The trace of the message under way, if it asked for one.
     pub(crate) tracing: Option<Box<Tracing>>,
-    /// The connection of the streams that are kept here, what has come for them, and whose interest they watch.
-    pub(crate) streams: Option<u32>,
+    /// In a router: its role links.
+    pub(crate) jetstream: JetStreamLink,
+    /// In a jetstream_node: its role link, and what has arrived for the stream thread.
+    pub(crate) router: RouterLink,
     pub(crate) intake: Intake,
-    pub(crate) watched: Vec<Watched>,
     seed: u64,
     internal: u32,
 }
@@ -207,14 +212,15 @@ impl Engine {
             totals: Totals::default(),
             spares,
             scratch: Vec::new(),
+            line: Vec::new(),
             tails: Vec::new(),
             stall: false,
             full: false,
             fresh_bytes: 0,
             tracing: None,
-            streams: None,
+            jetstream: JetStreamLink::default(),
+            router: RouterLink::default(),
             intake: Intake::default(),
-            watched: Vec::new(),
             seed,
             internal,
         }
@@ -235,6 +241,7 @@ impl Engine {
             // Connections remember routes of unmapped subjects by this stamp.
             entry.routes.forget_everything();
             self.retell_leafs(account);
+            self.jetstream.rules_changed();
         }
     }
 
@@ -262,7 +269,9 @@ impl Engine {
         self.count_in(slot);
         self.start_timers(slot, now_ns);
         match kind {
-            kind if kind.is_route() => self.join_peer(slot),
+            Kind::Route | Kind::Sibling => self.join_peer(slot),
+            Kind::JetStream => self.attach_jetstream(slot),
+            Kind::Router => self.attach_router(slot),
             Kind::GatewayIn | Kind::GatewayOut => self.join_gateway(slot, now_ns),
             _ if kind.is_leaf() && self.conns.get(slot).is_some_and(Conn::is_settled) => self.join_leaf(slot),
             _ => {}
@@ -519,6 +528,11 @@ impl Engine {
         let Some(conn) = self.conns.get_mut(slot) else { return Vec::new() };
         conn.admission.permit = permit;
         conn.last = Default::default();
+        if conn.kind.is_leaf() {
+            // Its messages are checked one by one, so its interest can stay.
+            self.retell_leaf(slot);
+            return Vec::new();
+        }
         let subs: Vec<u32> = conn.subs.values().copied().collect();
         let removed = self.recheck_subs(slot, &subs);
         self.settle();
@@ -557,7 +571,7 @@ impl Engine {
                 self.doomed.push((slot, CloseReason::SlowConsumerPendingBytes));
             }
         }
-        if self.settings.trace {
+        if self.settings.trace && self.conns.get(slot).is_some_and(|conn| !conn.kind.is_role_link()) {
             self.trace_out(slot, bytes);
         }
     }
@@ -586,6 +600,8 @@ impl Engine {
         }
         let sub_views = self.sub_views_of(slot, CLOSED_SUBS_MAX);
         self.part_leaf(slot);
+        self.detach_jetstream(slot);
+        self.detach_router(slot);
         let subs = self.drop_subs(slot);
         self.count_out(slot);
         self.peers.retain(|&peer| peer != slot);
@@ -649,6 +665,7 @@ impl Engine {
         while let Some((slot, reason)) = self.doomed.pop() {
             self.cut_slow(slot, reason);
         }
+        self.check_watches();
     }
 
     fn cut_slow(&mut self, slot: u32, reason: CloseReason) {
@@ -686,6 +703,8 @@ impl Engine {
 pub(crate) fn pending_max(kind: Kind, settings: &Settings) -> usize {
     match kind {
         Kind::Client | Kind::Internal => settings.pending_max,
+        // A role link is never cut. Messages are dropped instead, which bounds it.
+        kind if kind.is_role_link() => usize::MAX,
         _ => LINK_PENDING_MAX.max(settings.pending_max),
     }
 }

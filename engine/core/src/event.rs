@@ -236,7 +236,14 @@ pub enum Event {
         /// Its maximum.
         max: u64,
     },
-    /// A receiver is slow and may stay, or is not slow any more.
+    /// Interest in a subject that the control plane watches came or went.
+    Interest {
+        /// The id of the watch.
+        watch: u64,
+        /// Whether the subject has a literal subscription.
+        interested: bool,
+    },
+    /// A receiver is slow and may stay, or is not slow any more; or a role link dropped a frame.
     Slow {
         /// Client id.
         cid: u64,
@@ -303,6 +310,7 @@ impl Event {
             | Self::PeerError { .. }
             | Self::Admitted { .. }
             | Self::Arrived { .. }
+            | Self::Interest { .. }
             | Self::Closed { .. } => 0,
         }
     }
@@ -340,7 +348,7 @@ impl Events {
                 self.punts += 1;
                 self.sure.push_back(event);
             }
-            Event::Admitted { .. } => self.sure.push_back(event),
+            Event::Admitted { .. } | Event::Interest { .. } => self.sure.push_back(event),
             _ if self.droppable.len() >= self.droppable_max || self.droppable_bytes >= self.droppable_bytes_max => {
                 self.dropped += 1;
             }

@@ -8,7 +8,9 @@ use crate::event::{Event, Heading};
 use crate::fib::{Peer, Remote, Route};
 use crate::message::{push_without_header, Message};
 use crate::outlet::{is_nearly_full, Outlet, LINK_PENDING_MAX};
+use crate::reserved::{is_delivery, THROTTLE_QUEUE};
 use crate::resolve::group_of;
+use crate::role_link::{LINK_BACKLOG_BYTES, ROUTE_BACKLOG_BYTES};
 use crate::trace::{traced_body, traced_line};
 
 impl Engine {
@@ -32,7 +34,15 @@ impl Engine {
         wanted: impl Fn(Kind) -> bool,
     ) {
         let conn = self.conns.get(entry.conn).filter(|conn| entry.weight > 0 && wanted(conn.kind));
-        if let Some(conn) = conn.filter(|conn| !conn.withholds(subject)) {
+        let Some(conn) = conn.filter(|conn| !conn.withholds(route.guard, subject)) else { return };
+        if entry.queue.as_deref() == Some(THROTTLE_QUEUE) {
+            route.throttled = true;
+        } else if entry.quiet {
+            let at = peer_index(route, (entry.conn, conn), (&account.name, subject));
+            if let Some(peer) = route.peers.get_mut(at) {
+                peer.draining = true;
+            }
+        } else {
             let wish = entry.queue.as_deref().map(|queue| (queue, entry.weight, entry.origin));
             add_peer(route, (entry.conn, conn), (&account.name, subject), wish);
         }
@@ -55,6 +65,14 @@ impl Outlet<'_> {
         if self.tracing.as_ref().is_some_and(|tracing| tracing.only) {
             return true;
         }
+        let is_link = conn.kind.is_role_link();
+        if is_link && conn.pending() > LINK_PENDING_MAX {
+            let reason = "a message because the role is not reading";
+            if let Some(event) = self.jetstream.note_drop(conn.admission.cid, reason, message.now_ns) {
+                self.events.push(event);
+            }
+            return false;
+        }
         self.spares.equip(&mut conn.out);
         let stripped = message.header_bytes.filter(|&bytes| bytes == 0 || !conn.admission.wishes.headers);
         // A message of a leaf node says of which cluster, and always how long its header block is (reference: 2.9).
@@ -69,7 +87,7 @@ impl Outlet<'_> {
             conn.out.push(prefix);
         }
         let reply_start = if peer.kind == Kind::GatewayOut { message.reply_start } else { &[] };
-        if self.settings.trace {
+        if self.settings.trace && !is_link {
             let names: Vec<&[u8]> = queues.clone().collect();
             self.events.push(trace_forward(
                 self.settings,
@@ -123,7 +141,7 @@ impl Outlet<'_> {
         self.fresh_bytes += if message.borrow_at.is_some() { prefix.len() } else { prefix.len() + message.tail.len() };
         conn.traffic.out_msgs += 1;
         conn.traffic.out_bytes += body_bytes as u64;
-        if !conn.admission.within_node {
+        if !is_link {
             self.out_msgs += 1;
             self.out_bytes += body_bytes as u64;
             self.routed_msgs += 1;
@@ -140,7 +158,16 @@ impl Outlet<'_> {
         if pending > YIELD_BYTES.min(pending_max / 2) {
             let old = conn.stuck_pending + conn.lent;
             self.full |= pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2);
-            if pending > LINK_PENDING_MAX.max(pending_max) {
+            let is_slow_route = pending > ROUTE_BACKLOG_BYTES && matches!(conn.kind, Kind::Route | Kind::Sibling);
+            if is_slow_route && message.from_kind == Kind::JetStream && is_delivery(message.reply) {
+                self.jetstream.note_slow_route(peer.conn);
+            }
+            if is_link {
+                if pending > LINK_BACKLOG_BYTES {
+                    self.jetstream.note_backlog(peer.conn);
+                    self.throttled = true;
+                }
+            } else if pending > LINK_PENDING_MAX.max(pending_max) {
                 self.doomed.push((peer.conn, CloseReason::SlowConsumerPendingBytes));
             } else if is_nearly_full(pending, pending_max) {
                 self.stall |= !self.settings.no_stall;
@@ -153,7 +180,9 @@ impl Outlet<'_> {
 /// Whether a message may go to a peer, which gets it with a line that starts with `prefix`: nobody gets its own back, nor
 /// does a leaf node of the same cluster, and a leaf node only what it may have.
 pub(crate) fn reaches(conn: &Conn, message: &Message<'_>, peer: &Peer, prefix: &[u8]) -> bool {
-    if conn.closing.is_some() || peer.conn == message.from || (peer.cluster != 0 && peer.cluster == message.cluster) {
+    // One stream may store what another one sends.
+    let is_echo = peer.conn == message.from && peer.kind != Kind::JetStream;
+    if conn.closing.is_some() || is_echo || (peer.cluster != 0 && peer.cluster == message.cluster) {
         return false;
     }
     let Some(permit) = conn.admission.permit.as_ref().filter(|_| conn.kind.is_leaf()) else { return true };
@@ -171,26 +200,7 @@ pub(crate) fn add_peer(
     (account, subject): (&[u8], &[u8]),
     queue: Option<Wish<'_>>,
 ) {
-    let kind = conn.kind;
-    let at = match route.peers.iter().position(|peer| peer.conn == slot) {
-        Some(at) => at,
-        None => {
-            let prefix_at = route.prefixes.len() as u32;
-            // Without a name the connection is for one account only.
-            let start: [&[u8]; 3] = match kind {
-                Kind::LeafBelow | Kind::LeafAbove => [b"LMSG ", b"", b""],
-                _ if conn.names_accounts() => [b"RMSG ", account, b" "],
-                _ => [b"RMSG ", b"", b""],
-            };
-            for part in start.into_iter().chain([subject, b" "]) {
-                route.prefixes.extend_from_slice(part);
-            }
-            let prefix_len = route.prefixes.len() as u32 - prefix_at;
-            let cluster = conn.cluster();
-            route.peers.push(Peer { conn: slot, kind, cluster, plain: false, prefix_at, prefix_len });
-            route.peers.len() - 1
-        }
-    };
+    let at = peer_index(route, (slot, conn), (account, subject));
     match queue {
         Some((queue, weight, origin)) => {
             if let Some(group) = group_of(route, queue) {
@@ -203,6 +213,29 @@ pub(crate) fn add_peer(
             }
         }
     }
+}
+
+/// The place of a connection among the peers of a route; adds it if necessary. Stream imports can bring one message to the
+/// same connection in several accounts or under several subjects, and each of these is a peer of its own.
+fn peer_index(route: &mut Route, (slot, conn): (u32, &Conn), (account, subject): (&[u8], &[u8])) -> usize {
+    let (kind, prefix_at) = (conn.kind, route.prefixes.len());
+    // Without a name the connection is for one account only.
+    let start: [&[u8]; 3] = match kind {
+        Kind::LeafBelow | Kind::LeafAbove => [b"LMSG ", b"", b""],
+        _ if conn.names_accounts() => [b"RMSG ", account, b" "],
+        _ => [b"RMSG ", b"", b""],
+    };
+    for part in start.into_iter().chain([subject, b" "]) {
+        route.prefixes.extend_from_slice(part);
+    }
+    let prefix = route.prefixes.get(prefix_at..).unwrap_or(&[]);
+    if let Some(at) = route.peers.iter().position(|peer| peer.conn == slot && route.peer_prefix(peer) == prefix) {
+        route.prefixes.truncate(prefix_at);
+        return at;
+    }
+    let (prefix_at, prefix_len, cluster) = (prefix_at as u32, prefix.len() as u32, conn.cluster());
+    route.peers.push(Peer { conn: slot, kind, cluster, plain: false, draining: false, prefix_at, prefix_len });
+    route.peers.len() - 1
 }
 
 /// What the log shows of a message to another server, from the start of its line, the groups that it should serve, and

@@ -7,9 +7,8 @@
 use crate::account::Account;
 use crate::engine::Engine;
 use crate::propagation::{interest_key, split_interest, Wanted};
+use crate::reserved::THROTTLE_QUEUE;
 
-/// What those who keep streams say to each other.
-const WITHIN_CLUSTER: &[u8] = b"$NF.";
 const START: u8 = b'2';
 const COMPLETE: u8 = b'3';
 const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -17,10 +16,12 @@ const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz
 impl Engine {
     /// One more part of this cluster wants a subject, or one less.
     pub(crate) fn count_cluster_interest(&mut self, (number, subject, queue): Wanted<'_>, grow: bool) {
-        if !self.settings.gateways || subject.starts_with(WITHIN_CLUSTER) {
+        if !self.settings.gateways || queue == Some(THROTTLE_QUEUE) {
             return;
         }
-        let Some(account) = self.accounts.get_mut(number as usize) else { return };
+        let Some(account) = self.accounts.get_mut(number as usize).filter(|a| !a.guard(subject).is_internal()) else {
+            return;
+        };
         let key = interest_key(subject, queue);
         let before = account.cluster_wide.get(key.as_slice()).copied().unwrap_or(0);
         let count = if grow { before.saturating_add(1) } else { before.saturating_sub(1) };

@@ -15,6 +15,7 @@ use crate::engine::Engine;
 use crate::gateways::Gateways;
 use crate::hash::{seeded, BytesMap};
 use crate::message::Message;
+use crate::reserved::may_be_stream_output;
 
 /// How long a subscription is recent, and a reply subject is remembered.
 pub(crate) const RECENT_NS: u64 = 2_000_000_000;
@@ -136,6 +137,8 @@ impl Engine {
         let since_ns = message.now_ns.saturating_sub(RECENT_NS);
         // Interest in answers for other accounts is always as new as the first of them.
         let mut recent = message.reply.starts_with(b"_R_.");
+        // So is the inbox of a mirror or source.
+        recent |= message.from_kind == Kind::JetStream && !message.is_stream_output;
         if !recent && account.newest_sub_ns > since_ns {
             account.interest.matching(message.reply, |found| {
                 let mut subs = found.iter().filter_map(|&sub| self.subs.get(sub));
@@ -173,8 +176,7 @@ impl Engine {
             return Some(message);
         };
         if !self.gateways.is_own(&routed) {
-            // Only the role that keeps this node's streams has no way there itself.
-            return Some(message).filter(|message| message.from_kind == Kind::Keeper);
+            return None;
         }
         let gateway = matches!(message.from_kind, Kind::GatewayIn | Kind::GatewayOut);
         if gateway && !self.gateways.leads_here(&routed) && self.has_member(routed.server) {
@@ -183,7 +185,13 @@ impl Engine {
         // Here it starts again like what a client publishes, but for answers that only this server can take further.
         let within = gateway && routed.reply.starts_with(b"_R_.");
         let from_kind = if within { message.from_kind } else { Kind::Client };
-        Some(Message { subject: routed.reply, named: None, from_kind, ..message })
+        Some(Message {
+            subject: routed.reply,
+            named: None,
+            from_kind,
+            is_stream_output: may_be_stream_output(message.reply),
+            ..message
+        })
     }
 }
 

@@ -26,11 +26,10 @@ pub(crate) fn passes(from: Kind, to: Kind, reply: bool) -> bool {
     match (from, to) {
         (_, Kind::Client | Kind::Internal | Kind::Link | Kind::Streams) => true,
         (_, Kind::GatewayIn) => false,
-        _ if from.is_route() && to.is_route() => false,
-        (Kind::Route | Kind::KeeperElsewhere, Kind::LeafAbove) => reply,
-        (Kind::LeafAbove, Kind::Route | Kind::KeeperElsewhere) => false,
-        // Streams of this node have no way to other clusters but this one.
-        (Kind::Route | Kind::KeeperElsewhere | Kind::GatewayIn | Kind::GatewayOut, Kind::GatewayOut) => false,
+        (Kind::Route, Kind::Route) | (Kind::Sibling, Kind::Sibling) => false,
+        (Kind::Route, Kind::LeafAbove) => reply,
+        (Kind::LeafAbove, Kind::Route) => false,
+        (Kind::Route | Kind::GatewayIn | Kind::GatewayOut, Kind::GatewayOut) => false,
         _ => true,
     }
 }
@@ -39,9 +38,9 @@ pub(crate) fn passes(from: Kind, to: Kind, reply: bool) -> bool {
 #[inline]
 pub(crate) fn rank(from: Kind, to: Kind, reply: bool) -> Option<Rank> {
     match (from, to) {
-        _ if from.is_route() && to.is_route() => Some(Rank::Last),
+        (Kind::Route, Kind::Route) | (Kind::Sibling, Kind::Sibling) => Some(Rank::Last),
         _ if !passes(from, to, reply) => None,
-        _ if to.is_route() => Some(Rank::Beside),
+        (_, Kind::Route | Kind::Sibling | Kind::JetStream) => Some(Rank::Beside),
         (_, Kind::LeafBelow | Kind::LeafAbove) => Some(Rank::Behind),
         (_, Kind::GatewayOut) => Some(Rank::Far),
         _ => None,
@@ -80,26 +79,13 @@ mod tests {
     }
 
     #[test]
-    fn for_a_hub_streams_of_this_node_are_here() {
-        assert!(passes(Kind::Keeper, Kind::LeafAbove, false));
-        assert!(passes(Kind::LeafAbove, Kind::Keeper, false));
-        assert!(!passes(Kind::Keeper, Kind::Route, false));
-        assert!(!passes(Kind::Route, Kind::Keeper, false));
-    }
-
-    #[test]
-    fn for_other_clusters_streams_of_this_node_are_here_and_those_of_others_are_theirs() {
-        assert!(passes(Kind::Keeper, Kind::GatewayOut, false));
-        assert!(!passes(Kind::KeeperElsewhere, Kind::GatewayOut, false));
-        assert!(passes(Kind::GatewayIn, Kind::Keeper, false));
-        assert!(passes(Kind::GatewayIn, Kind::KeeperElsewhere, false));
-    }
-
-    #[test]
-    fn whoever_keeps_streams_elsewhere_is_a_server_like_any_other() {
-        let all_from = |from| FROM.map(|to| (passes(from, to, false), passes(from, to, true), rank(from, to, false)));
-        assert_eq!(all_from(Kind::KeeperElsewhere), all_from(Kind::Route));
-        assert_eq!(all(Kind::KeeperElsewhere, false), all(Kind::Route, false));
+    fn roles_of_the_node_send_and_receive_like_its_clients() {
+        let all_from = |from| FROM.map(|to| (passes(from, to, false), rank(from, to, false)));
+        for role in [Kind::JetStream, Kind::Sibling] {
+            assert_eq!(all_from(role), all_from(Kind::Client));
+            assert_eq!(all(role, false), [true; 5]);
+        }
+        assert!(!passes(Kind::Sibling, Kind::Sibling, false));
     }
 
     #[test]

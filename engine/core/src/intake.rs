@@ -22,6 +22,10 @@ pub const PACKETS_ROOM: usize = 16 << 20;
 pub const UNDELIVERED: u32 = 5;
 /// Interest in a watched subject came or went: the payload is the watch, and 1 or 0.
 pub const INTEREST: u32 = 6;
+/// The inbox of a pull request has no interest: the subject is that inbox, the payload the watch.
+pub const INBOX_GONE: u32 = 9;
+/// Deliveries of the stream must pause (payload 1) or may resume (0).
+pub const PAUSE: u32 = 10;
 
 /// A message that came in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -139,9 +143,7 @@ impl Intake {
         let what = record.tag & ((1 << WHAT_BITS) - 1);
         match what {
             PUBLISH if self.room.publishes == 0 || record.bytes() + PACKETS_ROOM > self.room.bytes => {
-                if !record.reply.is_empty() {
-                    self.refused.push((account, record.reply.into()));
-                }
+                self.refused.push((account, record.reply.into()));
                 return;
             }
             PACKET if record.bytes() > self.room.bytes => return,

@@ -15,6 +15,7 @@ use crate::gateway_replies;
 use crate::hash::{seeded, BytesMap};
 use crate::leafs::LOOP_PREFIX;
 use crate::propagation::{interest_key, split_interest};
+use crate::reserved::{Guard, THROTTLE_QUEUE};
 
 /// Whose interest it is.
 #[derive(Clone, Copy)]
@@ -32,6 +33,9 @@ impl Engine {
         let Some(account) = self.accounts.get(number as usize).filter(|account| !account.leafs.is_empty()) else {
             return;
         };
+        if queue == Some(THROTTLE_QUEUE) {
+            return;
+        }
         let system = account.system;
         let key = interest_key(subject, queue);
         for at in 0..account.leafs.len() {
@@ -110,7 +114,7 @@ impl Engine {
             let known: &mut u32 = table.entry(interest_key(subject, queue).into()).or_default();
             *known = known.saturating_add(count);
         };
-        for (_, sub) in self.subs.iter().filter(|(_, sub)| !sub.quiet) {
+        for (_, sub) in self.subs.iter().filter(|(_, sub)| !sub.quiet && sub.queue.as_deref() != Some(THROTTLE_QUEUE)) {
             let Some(owner) = self.owner_of(sub) else { continue };
             let count = sub.weight.max(1);
             if sub.account == number {
@@ -151,14 +155,14 @@ impl Engine {
 
 /// Whether interest of these concerns accounts that theirs imports streams from. Other servers tell of that themselves.
 pub(crate) fn crosses_borders(kind: Kind) -> bool {
-    matches!(kind, Kind::Client | Kind::Streams | Kind::LeafBelow | Kind::LeafAbove)
+    matches!(kind, Kind::Client | Kind::JetStream | Kind::LeafBelow | Kind::LeafAbove)
 }
 
 /// Whether a leaf node connection is told of interest.
 fn hears(conn: &Conn, slot: u32, owner: Owner, system: bool, subject: &[u8]) -> bool {
     let concerns = match (conn.kind, owner.kind) {
         _ if owner.slot == slot => false,
-        (_, Kind::Client | Kind::Link | Kind::Streams | Kind::Keeper) => true,
+        (_, Kind::Client | Kind::Link | Kind::JetStream | Kind::Sibling) => true,
         // Every server answers its own clients, but for what is asked of all.
         (_, Kind::Internal) => system,
         (_, Kind::LeafBelow) => true,
@@ -167,7 +171,7 @@ fn hears(conn: &Conn, slot: u32, owner: Owner, system: bool, subject: &[u8]) -> 
     };
     let own = owner.cluster != 0 && owner.cluster == conn.cluster();
     let apart = conn.admission.leaf.isolated && owner.kind.is_leaf();
-    concerns && !own && !apart && may_hear(conn, subject)
+    concerns && !own && !apart && !Guard::of(system, subject).is_internal() && may_hear(conn, subject)
 }
 
 /// A hub is only told of what it may send.

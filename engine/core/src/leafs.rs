@@ -16,6 +16,7 @@ use crate::hash::{seeded, BytesMap};
 use crate::mapping::Mapped;
 use crate::message::{push_tail, Message};
 use crate::outbuf::BORROW_MIN;
+use crate::reserved::{is_api, may_be_stream_output};
 use crate::subject;
 
 /// Subjects that find circles of servers.
@@ -186,6 +187,8 @@ impl Engine {
             cluster,
             // Whoever chose the groups did not know the subject that mappings make.
             named: if mapped.is_empty() { Some(p.queues) } else { None },
+            // The sender keeps stream output off API subjects, but cannot know what mappings and imports here make of it.
+            is_stream_output: may_be_stream_output(p.reply) && !is_api(p.subject),
             echo: false,
             account: number,
             subject,
@@ -200,13 +203,7 @@ impl Engine {
             now_ns,
         };
         let route = self.route_for(number, subject);
-        let (_, crosses) = self.deliver(&message, route);
-        if crosses {
-            self.cross(&message, route);
-        }
-        if subject.first() == Some(&b'_') && self.crossings.responses.is_reply(number, subject) {
-            self.answer(&message);
-        }
+        self.originate(&message, route);
     }
 }
 

@@ -97,6 +97,12 @@ impl Engine {
     /// What a connection could not get rid of counts among what is held for slow sockets.
     fn count_stuck(&mut self, slot: u32, now_ns: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
+        if conn.kind.is_role_link() {
+            // Neither the write deadline nor the bound for all slow consumers applies.
+            conn.out.strip(&mut self.spares);
+            conn.stuck_pending = conn.out.pending();
+            return;
+        }
         let pending = conn.out.pending() + conn.below;
         let recovered = conn.batch.pause(pending, now_ns);
         if let Some(text) = recovered.filter(|_| conn.kind != Kind::Link) {

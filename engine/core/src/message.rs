@@ -14,6 +14,8 @@ pub(crate) struct Message<'a> {
     /// The only queue groups to serve, of a message that another server sent; without it all.
     pub named: Option<&'a [u8]>,
     pub echo: bool,
+    /// It is, or may be, the output of a stream, and so must not be executed as a JetStream API request.
+    pub is_stream_output: bool,
     pub account: u32,
     pub subject: &'a [u8],
     pub reply: &'a [u8],
@@ -41,6 +43,7 @@ impl<'a> Message<'a> {
             from_kind: conn.kind,
             cluster: 0,
             named: None,
+            is_stream_output: false,
             echo: conn.admission.wishes.echo,
             account: conn.admission.account,
             subject,
@@ -64,6 +67,7 @@ impl<'a> Message<'a> {
             from_kind,
             cluster: 0,
             named: None,
+            is_stream_output: false,
             echo: true,
             account,
             subject,

@@ -14,10 +14,10 @@ const HEAD: usize = 36;
 /// Room for a blank, two sizes with a blank between them, and the end of the line.
 const SIZES_ROOM: usize = 24;
 
-/// In the number of the account: a question. Nothing is sent; who asks hears if nobody would get it.
+/// In the number of the account: a probe. Nothing is published.
 const QUESTION: u32 = 1 << 31;
 
-/// Asks whether anybody would get what is sent to `subject`; see [`Sending::begin`] for the rest.
+/// Asks the router to report if `subject` has no interest, or loses it soon. `watch` comes back with the report.
 pub fn ask(out: &mut Vec<u8>, account: u32, watch: u64, subject: &[u8]) {
     Sending::begin(out, account | QUESTION, watch).subject(|out| out.extend_from_slice(subject));
 }

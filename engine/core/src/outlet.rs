@@ -10,10 +10,13 @@ use crate::forward::reaches;
 use crate::gateway_replies::Replies;
 use crate::hash::Rng;
 use crate::hops::{rank, Rank, LATER};
+use crate::imports::without_request_info;
 use crate::intake::{Intake, Record};
 use crate::message::{push_without_header, Message};
 use crate::msgtrace::Tracing;
 use crate::pushed::Pushed;
+use crate::reserved::is_delivery;
+use crate::role_link::JetStreamLink;
 use crate::slab::Slab;
 use crate::spares::Spares;
 use crate::trace::{traced_body, traced_line};
@@ -32,10 +35,15 @@ pub(crate) struct Outlet<'a> {
     pub(crate) events: &'a mut Events,
     pub(crate) spares: &'a mut Spares,
     pub(crate) intake: &'a mut Intake,
+    pub(crate) jetstream: &'a mut JetStreamLink,
     pub(crate) settings: &'a Settings,
+    /// Room for the start of a consumer delivery's control line.
+    pub(crate) line: &'a mut Vec<u8>,
     /// Names of clusters of leaf nodes, by their numbers from 1 on.
     pub(crate) clusters: &'a [Box<[u8]>],
     pub(crate) stall: bool,
+    /// The message went to a stream or role link that is behind.
+    pub(crate) throttled: bool,
     pub(crate) full: bool,
     pub(crate) fresh_bytes: usize,
     pub(crate) tracing: &'a mut Option<Box<Tracing>>,
@@ -168,6 +176,11 @@ impl Outlet<'_> {
         if sub.filtered && denies(conn, sub, delivered_subject(route, target, sub)) {
             return false;
         }
+        let pushed = Pushed::of(message);
+        let filters = sub.filtered || conn.filters_deliveries;
+        if filters && pushed.as_ref().is_some_and(|pushed| denies(conn, sub, pushed.subject)) {
+            return false;
+        }
         if sub.max != 0 && sub.delivered >= sub.max {
             return false;
         }
@@ -202,10 +215,9 @@ impl Outlet<'_> {
             ways.note(message.reply, message.way, message.now_ns);
         }
         self.spares.equip(&mut conn.out);
-        let pushed = Pushed::of(message, sub);
         let unwrapped = pushed.as_ref().map(|pushed| pushed.message(message));
         let message = unwrapped.as_ref().unwrap_or(message);
-        let prefix = pushed.as_ref().map_or_else(|| route.prefix(target), |pushed| &pushed.prefix);
+        let prefix = pushed.as_ref().map_or_else(|| route.prefix(target), |pushed| pushed.prefix(sub, self.line));
         let reply = pushed.as_ref().map_or(&[][..], |pushed| pushed.reply);
         let mut body_bytes = message.body.len();
         match message.header_bytes {
@@ -268,11 +280,14 @@ impl Outlet<'_> {
         let tag = tag_of(&sub.sid);
         let subject = delivered_subject(route, target, sub);
         // Whoever is here answers by the way back itself.
-        let reply = if message.way.is_empty() { message.reply } else { message.way };
+        let reply = if message.way.is_empty() || is_delivery(message.reply) { message.reply } else { message.way };
         let header_bytes = message.header_bytes.unwrap_or(0);
         let is_streams = self.conns.get(target.conn).is_some_and(|conn| conn.kind == Kind::Streams);
         if let Some(tag) = u32::try_from(tag).ok().filter(|_| is_streams) {
             let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
+            // What a service import says about the publisher is not part of the stored message.
+            let stripped = without_request_info(headers);
+            let headers = stripped.as_deref().unwrap_or(headers);
             self.intake.take(sub.account, &Record { tag, subject, reply, headers, payload });
             return;
         }

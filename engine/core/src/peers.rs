@@ -4,28 +4,34 @@
 
 use crate::codec::client::Limits;
 use crate::codec::route::{next_frame, Dialect, Frame, Next, Routed};
-use crate::conn::Sub;
+use crate::conn::{Kind, Sub};
 use crate::engine::{Engine, Fed, Unconnected};
 use crate::errors::{self, CloseReason};
 use crate::event::Event;
 use crate::message::{push_tail, Message};
 use crate::outbuf::BORROW_MIN;
+use crate::reserved::{Guard, THROTTLE_QUEUE};
 use crate::subject;
 
 /// Control lines between servers may be so much longer than those of clients (reference: 0.2).
 const CONTROL_LINE_FACTOR: usize = 16;
 
 impl Engine {
+    pub(crate) fn peer_control_line_max(&self) -> usize {
+        self.settings.control_line_max.saturating_mul(CONTROL_LINE_FACTOR)
+    }
+
     pub(crate) fn feed_route(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> Fed {
         let everything = buffer.len() - base;
         self.stall = false;
         self.full = false;
+        let control_line_max = self.peer_control_line_max();
         let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else {
             return Fed { used: everything, need: 1, stall: false };
         };
         conn.last_in_ns = now_ns;
         let limits = Limits {
-            control_line_max: self.settings.control_line_max.saturating_mul(CONTROL_LINE_FACTOR),
+            control_line_max: if conn.kind.is_role_link() { usize::MAX / 2 } else { control_line_max },
             payload_max: conn.admission.payload_max,
             headers: true,
         };
@@ -40,7 +46,7 @@ impl Engine {
         while at < buffer.len() {
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits, dialect) {
                 Next::Frame(frame, used) => {
-                    if self.settings.trace {
+                    if self.settings.trace && dialect != Dialect::RoleLink {
                         self.trace_peer(slot, &frame, buffer.get(at..at + used).unwrap_or(&[]));
                     }
                     at += used;
@@ -77,7 +83,30 @@ impl Engine {
         match frame {
             Frame::Connect(json) if !conn.is_settled() => self.connect(slot, json, now_ns),
             Frame::Message(message) if leaf => self.publish_from_leaf(slot, &message, buffer, now_ns),
-            Frame::Message(message) => self.publish_routed(slot, &message, buffer, now_ns),
+            Frame::Message(message) if kind == Kind::JetStream => {
+                let mut receivers = 0;
+                match self.fits_a_route([message.account, message.subject, message.reply]) {
+                    true => receivers = self.publish_routed(slot, &message, buffer, now_ns),
+                    false => self.report_drop(slot, "a message whose subject is too long for a route", now_ns),
+                }
+                self.account_for_delivery(message.reply, receivers);
+            }
+            Frame::Message(message) => drop(self.publish_routed(slot, &message, buffer, now_ns)),
+            Frame::Control(line) if kind == Kind::JetStream => self.control_from_jetstream(slot, line, now_ns),
+            Frame::Control(line) => self.control_from_router(slot, line, now_ns),
+            Frame::Subscribe { account, subject, queue, .. }
+                if kind.is_role_link()
+                    && !(is_acceptable(subject)
+                        && self.fits_a_route([account, subject, queue.unwrap_or_default().0])) =>
+            {
+                let (account, start) = (String::from_utf8_lossy(account), subject.get(..64).unwrap_or(subject));
+                let start = String::from_utf8_lossy(start);
+                self.report_drop(
+                    slot,
+                    &format!("an overlong subscription in account {account:?}: {start:?}..."),
+                    now_ns,
+                );
+            }
             frame @ (Frame::Subscribe { .. } | Frame::Unsubscribe { .. } | Frame::Account { .. })
                 if kind.is_gateway() =>
             {
@@ -95,7 +124,7 @@ impl Engine {
             Frame::Pong => self.pong(slot, now_ns),
             Frame::Info(json) => {
                 if let Some(conn) = self.conns.get_mut(slot) {
-                    conn.paused = true;
+                    conn.paused = !kind.is_role_link();
                     self.events.push(Event::Peer { cid: conn.admission.cid, json: json.into() });
                 }
             }
@@ -134,13 +163,13 @@ impl Engine {
         }
     }
 
-    /// A message of another server goes to those who are here.
-    pub(crate) fn publish_routed(&mut self, slot: u32, p: &Routed<'_>, buffer: &[u8], now_ns: u64) {
-        let Some(conn) = self.conns.get_mut(slot) else { return };
+    /// Publishes a message that came over a route, a gateway or a role link. Returns the number of receivers.
+    pub(crate) fn publish_routed(&mut self, slot: u32, p: &Routed<'_>, buffer: &[u8], now_ns: u64) -> u64 {
+        let Some(conn) = self.conns.get_mut(slot) else { return 0 };
         let (bytes, from_cid, from_kind) = (p.body.len() as u64, conn.admission.cid, conn.kind);
         conn.traffic.in_msgs += 1;
         conn.traffic.in_bytes += bytes;
-        let counted = u64::from(!conn.admission.within_node);
+        let counted = u64::from(!from_kind.is_role_link());
         let bytes = bytes * counted;
         for traffic in [&mut self.totals.traffic, &mut self.totals.routed] {
             traffic.in_msgs += counted;
@@ -151,15 +180,18 @@ impl Engine {
             Some((account, _)) => account,
             None => match self.account_of(slot, p.account) {
                 Some(account) => account,
-                None => return self.decline_account(slot, p.account),
+                None => {
+                    self.decline_account(slot, p.account);
+                    return 0;
+                }
             },
         };
-        let Some(entry) = self.accounts.get_mut(account as usize) else { return };
+        let Some(entry) = self.accounts.get_mut(account as usize) else { return 0 };
         entry.traffic.in_msgs += counted;
         entry.traffic.in_bytes += bytes;
         let cluster = self.origin_number(p.origin).unwrap_or(0);
         if remembered.is_none() && !subject::has_no_empty_token(p.subject) {
-            return;
+            return 0;
         }
         let mut scratch = Vec::new();
         let tail = p.tail.unwrap_or_else(|| {
@@ -172,6 +204,7 @@ impl Engine {
             from_kind,
             cluster,
             named: Some(p.queues),
+            is_stream_output: false,
             echo: false,
             account,
             subject: p.subject,
@@ -185,7 +218,10 @@ impl Engine {
             borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
             now_ns,
         };
-        let Some(message) = self.on_its_way(message) else { return };
+        if from_kind == Kind::JetStream {
+            return self.publish_from_jetstream(&message, remembered.map(|(_, route)| route));
+        }
+        let Some(message) = self.on_its_way(message) else { return 0 };
         let route = match remembered {
             // What is on its way has another subject now.
             Some((_, route)) if message.subject.len() == p.subject.len() => route,
@@ -197,10 +233,11 @@ impl Engine {
                 route
             }
         };
-        self.deliver(&message, route);
+        let (mut delivered, _) = self.deliver(&message, route);
         if message.subject.first() == Some(&b'_') && self.crossings.responses.is_reply(account, message.subject) {
-            self.answer(&message);
+            delivered += self.answer(&message);
         }
+        delivered
     }
 
     /// The account and the route of the last message of a server, if this one is for the same subject and that still holds.
@@ -215,7 +252,7 @@ impl Engine {
         same.then_some((last.account, last.route))
     }
 
-    fn remember_routed(&mut self, slot: u32, account: u32, subject: &[u8], route: u32) {
+    pub(crate) fn remember_routed(&mut self, slot: u32, account: u32, subject: &[u8], route: u32) {
         let routes = self.accounts.get(account as usize).map(|account| &account.routes);
         let Some(stamp) = routes.filter(|routes| !routes.is_passing(route)).map(|routes| routes.stamp()) else {
             return;
@@ -230,7 +267,7 @@ impl Engine {
     fn account_of(&self, slot: u32, name: &[u8]) -> Option<u32> {
         let conn = self.conns.get(slot)?;
         match conn.dialect() {
-            Dialect::Route | Dialect::Gateway => self.account_names.get(name).copied(),
+            Dialect::Route | Dialect::Gateway | Dialect::RoleLink => self.account_names.get(name).copied(),
             Dialect::Account | Dialect::Leaf => Some(conn.admission.account),
         }
     }
@@ -243,7 +280,7 @@ impl Engine {
         subject: &[u8],
         queue: Option<(&[u8], u32)>,
     ) {
-        if !subject::is_valid(subject) || subject::tokens(subject).nth(subject::TOKENS_MAX).is_some() {
+        if !is_acceptable(subject) {
             self.send_err(slot, errors::INVALID_SUBSCRIPTION.as_bytes());
             return;
         }
@@ -252,8 +289,13 @@ impl Engine {
         if kind.is_leaf() && !number.is_some_and(|number| self.leaf_may_want(slot, number, subject)) {
             return;
         }
+        let guard = number.and_then(|n| self.accounts.get(n as usize)).map_or(Guard::Open, |a| a.guard(subject));
+        let may_throttle = kind.is_role_link() || self.conns.get(slot).is_some_and(|conn| conn.admission.natsfleet);
+        if !guard.includes(kind) || (!may_throttle && queue.is_some_and(|(name, _)| name == THROTTLE_QUEUE)) {
+            return;
+        }
         let Self { conns, accounts, subs, .. } = self;
-        let Some(conn) = conns.get_mut(slot).filter(|conn| conn.may_export(subject)) else { return };
+        let Some(conn) = conns.get_mut(slot).filter(|conn| conn.may_export(guard, subject)) else { return };
         let Some(number) = number else {
             if !conn.note_unclaimed(account, origin, subject, queue) {
                 self.close_full(slot);
@@ -264,6 +306,10 @@ impl Engine {
         let key = key(number, origin, subject, queue.map(|(name, _)| name));
         let weight = queue.map_or(1, |(_, weight)| weight);
         let before = match conn.subs.get(key.as_slice()).and_then(|&known| subs.get_mut(known)) {
+            Some(known) if known.quiet => {
+                known.quiet = false;
+                0
+            }
             Some(known) if known.weight == weight => return,
             Some(known) => std::mem::replace(&mut known.weight, weight),
             None => {
@@ -293,15 +339,8 @@ impl Engine {
                 0
             }
         };
-        if subject::has_wildcard(subject) {
-            account.routes.forget_all();
-        } else {
-            account.routes.forget(subject);
-        }
-        let imports = account.imported.is_some();
-        if kind.is_leaf() && imports {
-            self.forget_imported_routes(number, subject);
-        }
+        self.forget_routes(number, subject);
+        self.note_interest(number, subject, queue.map(|(name, _)| name), true);
         let wanted = (number, subject, queue.map(|(name, _)| name));
         if self.settings.routes || self.leafs > 0 {
             self.interest_changed(slot, origin, wanted, i64::from(weight) - i64::from(before));
@@ -309,6 +348,16 @@ impl Engine {
         if before == 0 {
             self.count_peer_interest(slot, wanted, true);
         }
+    }
+
+    /// Stops advertising a subscription of the jetstream_node. It stays for messages that other servers have already sent.
+    pub(crate) fn drain_interest(&mut self, slot: u32, account: &[u8], subject: &[u8]) {
+        let Some(number) = self.account_of(slot, account) else { return };
+        let known = self.conns.get(slot).and_then(|conn| conn.subs.get(key(number, None, subject, None).as_slice()));
+        let Some(sub) = known.and_then(|&sub| self.subs.get_mut(sub)).filter(|sub| !sub.quiet) else { return };
+        sub.quiet = true;
+        self.forget_routes(number, subject);
+        self.interest_changed(slot, None, (number, subject, None), -1);
     }
 
     /// Forgets what a server told over this connection that it wants in an account: it will tell it over another.
@@ -351,6 +400,10 @@ impl Engine {
             self.remove_sub(sub);
         }
     }
+}
+
+fn is_acceptable(subject: &[u8]) -> bool {
+    subject::is_valid(subject) && subject::tokens(subject).nth(subject::TOKENS_MAX).is_none()
 }
 
 /// How a connection to another server finds an interest of its again.

@@ -2,10 +2,10 @@
 //!
 //! A server that joins is told everything in one batch; after that all hear of the first and the last subscription to a
 //! subject, and of every change in the number of a queue group's members. What the leaf nodes of this server want is told
-//! on their behalf, to those who understand that, to others like what clients want. What hubs and other clusters want is
-//! told to the role that keeps this node's streams, and to nobody else: every server has ways there of its own. Never told:
-//! what other servers of the cluster want (one hop), and what the control plane wants outside of the system account, where
-//! every server answers for itself.
+//! on their behalf, to those who understand that, to others like what clients want. What the node's roles want is the
+//! node's own interest. The node's other routers have no connections to other servers, so they are also told what routes and
+//! hubs want. Never told to a route: what other routes want (one hop), and what the control plane wants outside of the system
+//! account, where every server answers for itself.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,7 @@ use crate::hash::{seeded, BytesMap};
 use crate::imports::Stream;
 use crate::leaf_interest::{crosses_borders, Owner};
 use crate::leafs::NO_CLUSTER;
+use crate::reserved::{Guard, THROTTLE_QUEUE};
 use crate::subject;
 
 /// On whose behalf other servers are told of interest.
@@ -25,21 +26,22 @@ enum Behalf {
     Own,
     /// That of leaf nodes, by the number of their cluster.
     LeafNodes(u32),
-    /// That of hubs and other clusters.
+    /// That of hubs and routes.
     Beyond,
+    /// That of other routers of this node.
+    Siblings,
 }
 
 impl Behalf {
     fn of(owner: Owner) -> Self {
         match owner.kind {
             Kind::LeafBelow => Self::LeafNodes(owner.cluster),
-            Kind::LeafAbove | Kind::GatewayOut => Self::Beyond,
+            Kind::LeafAbove | Kind::Route => Self::Beyond,
+            Kind::Sibling => Self::Siblings,
             _ => Self::Own,
         }
     }
 }
-
-const ANSWERS_ABROAD: &[u8] = b"_GR_.>";
 
 /// The number of an account, a subject there, a queue group.
 pub(crate) type Wanted<'a> = (u32, &'a [u8], Option<&'a [u8]>);
@@ -64,10 +66,7 @@ impl Engine {
             before.clear();
             self.tell_account(number);
             self.claim(name);
-            if self.settings.gateways {
-                // Answers that know their way to another cluster go it from here.
-                self.count_interest(Behalf::Beyond, (number, ANSWERS_ABROAD, None), 1);
-            }
+            self.jetstream.rules_changed();
         }
         let after = self.carriers(number);
         for &peer in before.iter().filter(|peer| !after.contains(peer)) {
@@ -88,17 +87,17 @@ impl Engine {
     /// Another server joined: it hears all interest at once.
     pub(crate) fn join_peer(&mut self, slot: u32) {
         self.peers.push(slot);
-        self.tell_anew(slot, |conn, subject| conn.may_import(subject).then_some(true));
+        self.tell_anew(slot, |conn, guard, subject| conn.may_import(guard, subject).then_some(true));
     }
 
     /// Tells one server everything that is wanted in an account, or that nothing of it is any more.
     fn tell_all(&mut self, peer: u32, number: u32, wanted: bool) {
-        self.tell_what(peer, number, |conn, subject| conn.may_import(subject).then_some(wanted));
+        self.tell_what(peer, number, |conn, guard, subject| conn.may_import(guard, subject).then_some(wanted));
     }
 
     /// Tells a server of what is wanted in all accounts of its connection that `says` has something to say about: whether it
     /// is wanted, or is not any more.
-    pub(crate) fn tell_anew(&mut self, peer: u32, says: impl Fn(&Conn, &[u8]) -> Option<bool>) {
+    pub(crate) fn tell_anew(&mut self, peer: u32, says: impl Fn(&Conn, Guard, &[u8]) -> Option<bool>) {
         for number in 0..self.accounts.len() as u32 {
             let Some(account) = self.accounts.get(number as usize).filter(|account| !account.name.is_empty()) else {
                 continue;
@@ -109,7 +108,7 @@ impl Engine {
         }
     }
 
-    fn tell_what(&mut self, peer: u32, number: u32, says: impl Fn(&Conn, &[u8]) -> Option<bool>) {
+    fn tell_what(&mut self, peer: u32, number: u32, says: impl Fn(&Conn, Guard, &[u8]) -> Option<bool>) {
         let Some(conn) = self.conns.get(peer) else { return };
         let Some(account) = self.accounts.get(number as usize) else { return };
         let origins = conn.admission.origins;
@@ -123,14 +122,15 @@ impl Engine {
                 *known = known.saturating_add(count);
             }
         }
-        for (interest, &count) in account.above.iter().filter(|_| conn.kind == Kind::Keeper) {
+        for (interest, &count) in relayed(account, conn) {
             let known = shown.entry((None, interest)).or_default();
             *known = known.saturating_add(count);
         }
         let mut lines = Vec::new();
         for ((origin, interest), count) in shown {
             let (subject, queue) = split_interest(interest);
-            if let Some(wanted) = says(conn, subject) {
+            let guard = account.guard(subject);
+            if let Some(wanted) = says(conn, guard, subject).filter(|_| concerns(conn, guard, queue)) {
                 let mut line = Vec::new();
                 let count = if wanted { count } else { 0 };
                 self.push_interest(&mut line, origins, (name, origin), (subject, queue), count);
@@ -225,6 +225,7 @@ impl Engine {
         let table = match behalf {
             Behalf::Own => &mut account.local,
             Behalf::Beyond => &mut account.above,
+            Behalf::Siblings => &mut account.siblings,
             Behalf::LeafNodes(cluster) => {
                 account.behind.entry(cluster).or_insert_with(|| BytesMap::with_hasher(seeded(seed)))
             }
@@ -252,9 +253,8 @@ impl Engine {
 
     fn is_told(&self, slot: u32, account: u32) -> bool {
         match self.conns.get(slot).map(|conn| conn.kind) {
-            Some(Kind::Client | Kind::Link | Kind::Streams | Kind::LeafBelow | Kind::LeafAbove | Kind::GatewayOut) => {
-                true
-            }
+            Some(Kind::Client | Kind::Link | Kind::Streams | Kind::JetStream | Kind::Sibling | Kind::LeafBelow) => true,
+            Some(Kind::LeafAbove | Kind::Route) => self.settings.siblings,
             Some(Kind::Internal) => self.accounts.get(account as usize).is_some_and(|account| account.system),
             _ => false,
         }
@@ -266,14 +266,16 @@ impl Engine {
             let Some(account) = self.accounts.get(number as usize).filter(|account| !account.name.is_empty()) else {
                 return;
             };
-            let Some(conn) = self.conns.get(peer).filter(|conn| conn.may_import(subject)) else { continue };
-            if behalf == Behalf::Beyond && conn.kind != Kind::Keeper {
+            let guard = account.guard(subject);
+            let Some(conn) = self.conns.get(peer).filter(|conn| conn.may_import(guard, subject)) else { continue };
+            let withheld = if conn.kind == Kind::Sibling { Behalf::Siblings } else { Behalf::Beyond };
+            if behalf == withheld || !concerns(conn, guard, queue) {
                 continue;
             }
             let origins = conn.admission.origins;
             let origin = match behalf {
                 Behalf::LeafNodes(cluster) => shown_as(origins, Some(cluster)),
-                Behalf::Own | Behalf::Beyond => None,
+                Behalf::Own | Behalf::Beyond | Behalf::Siblings => None,
             };
             let count = counted(account, conn, origin, key);
             let before = (i64::from(count) - by).max(0);
@@ -328,13 +330,26 @@ fn shown_as(origins: Origins, behind: Option<u32>) -> Option<u32> {
     behind.filter(|&cluster| if cluster == 0 { origins.unnamed } else { origins.named })
 }
 
+/// The interest that the first router relays between the node's other routers and the rest of the cluster.
+fn relayed<'a>(account: &'a Account, conn: &Conn) -> &'a BytesMap<u32> {
+    match conn.kind {
+        Kind::Sibling => &account.above,
+        _ => &account.siblings,
+    }
+}
+
+/// Node-local subjects are not advertised to routes, nor are throttles to nats-server.
+fn concerns(conn: &Conn, guard: Guard, queue: Option<&[u8]>) -> bool {
+    let throttles = conn.kind.is_role_link() || conn.admission.natsfleet;
+    guard.includes(conn.kind) && (throttles || queue != Some(THROTTLE_QUEUE))
+}
+
 /// How many are interested of those that a server is told of under one name.
 fn counted(account: &Account, conn: &Conn, origin: Option<u32>, key: &[u8]) -> u32 {
     let origins = conn.admission.origins;
     let of = |table: &BytesMap<u32>| table.get(key).copied().unwrap_or(0);
     let behind = account.behind.iter().filter(|(&cluster, _)| shown_as(origins, Some(cluster)) == origin);
-    let above = if conn.kind == Kind::Keeper { of(&account.above) } else { 0 };
-    let local = if origin.is_none() { of(&account.local).saturating_add(above) } else { 0 };
+    let local = if origin.is_none() { of(&account.local).saturating_add(of(relayed(account, conn))) } else { 0 };
     behind.fold(local, |sum, (_, table)| sum.saturating_add(of(table)))
 }
 

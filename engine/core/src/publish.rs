@@ -15,6 +15,7 @@ use crate::message::{names, push_tail, Message};
 use crate::msgtrace::trace_request;
 use crate::outbuf::BORROW_MIN;
 use crate::outlet::{Chosen, Outlet};
+use crate::reserved::CLUSTER_PREFIX;
 use crate::subject;
 
 impl Engine {
@@ -131,7 +132,7 @@ impl Engine {
     /// Publish permission and reserved subjects; tells the client when it may not.
     pub(crate) fn may_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
-        let reserved = is_reserved_subject(subject, conn.admission.system);
+        let reserved = conn.kind != Kind::Link && is_reserved_subject(subject, conn.admission.system);
         let permitted = conn.admission.permit.as_ref().is_none_or(|permit| permit.can_publish(subject));
         if !reserved && permitted {
             return true;
@@ -198,6 +199,19 @@ impl Engine {
         self.scratch = scratch;
     }
 
+    /// Publishes a message of a leafnode or a role, to which this server applies imports. Returns the number of receivers.
+    #[inline]
+    pub(crate) fn originate(&mut self, message: &Message<'_>, route: u32) -> u64 {
+        let (mut delivered, crosses) = self.deliver(message, route);
+        if crosses {
+            delivered += self.cross(message, route);
+        }
+        if self.crossings.responses.is_reply(message.account, message.subject) {
+            delivered += self.answer(message);
+        }
+        delivered
+    }
+
     /// How many got it, and whether service imports take it further.
     pub(crate) fn deliver(&mut self, message: &Message<'_>, route: u32) -> (u64, bool) {
         // A server without gateways may be told a way back by one that has them.
@@ -223,6 +237,8 @@ impl Engine {
             events,
             spares,
             intake,
+            jetstream,
+            line,
             settings,
             rng,
             totals,
@@ -231,7 +247,7 @@ impl Engine {
             ..
         } = self;
         let Some(account) = accounts.get_mut(message.account as usize) else { return (0, false) };
-        let Some(route) = account.routes.get(route) else { return (0, false) };
+        let Some(route) = account.routes.get(route).filter(|route| route.guard.admits(here)) else { return (0, false) };
         let mut outlet = Outlet {
             conns,
             subs,
@@ -241,9 +257,12 @@ impl Engine {
             events,
             spares,
             intake,
+            jetstream,
+            line,
             settings,
             clusters: cluster_names,
             stall: self.stall,
+            throttled: route.throttled,
             full: self.full,
             fresh_bytes: self.fresh_bytes,
             tracing,
@@ -271,7 +290,8 @@ impl Engine {
             }
         }
         for (peer, at) in route.peers.iter().zip(0..) {
-            let plain = peer.plain && passes(message.from_kind, peer.kind, message.is_answer());
+            let wants = peer.plain || (peer.draining && message.from_kind != Kind::Client);
+            let plain = wants && passes(message.from_kind, peer.kind, message.is_answer());
             if plain || named.iter().any(|(of, _)| *of == at) {
                 let queues = named.iter().filter(|(of, _)| *of == at).map(|(_, queue)| *queue);
                 delivered += u64::from(outlet.forward(message, route.peer_prefix(peer), peer, queues));
@@ -286,7 +306,11 @@ impl Engine {
         self.stall = outlet.stall;
         self.fresh_bytes = outlet.fresh_bytes;
         self.full = outlet.full || outlet.fresh_bytes > YIELD_TOTAL_BYTES;
-        (delivered, !route.services.is_empty())
+        let crosses = !route.services.is_empty();
+        if outlet.throttled {
+            self.throttle(message);
+        }
+        (delivered, crosses)
     }
 
     /// Answers a request that nobody heard, if its sender wants that and listens for the answer (reference: 1.11).
@@ -327,6 +351,10 @@ impl Engine {
         body: &[u8],
         now_ns: u64,
     ) -> u64 {
+        if self.router.is_jetstream_node() {
+            let (headers, payload) = body.split_at(header_bytes.min(body.len()));
+            return self.publish_to_router(account, [subject, reply, headers, payload], now_ns).into();
+        }
         let from = self.internal_slot();
         let sizes = if header_bytes > 0 { format!("{header_bytes} {}", body.len()) } else { body.len().to_string() };
         let mut tail = Vec::with_capacity(reply.len() + sizes.len() + body.len() + 5);
@@ -341,6 +369,8 @@ impl Engine {
             from_kind: Kind::Internal,
             cluster: 0,
             named: None,
+            // Like a stream, the control plane publishes to subjects that clients choose.
+            is_stream_output: true,
             echo: false,
             account,
             subject,
@@ -367,7 +397,7 @@ impl Engine {
 pub(crate) fn is_reserved_subject(subject: &[u8], system: bool) -> bool {
     match subject.first() {
         Some(b'_') => subject.len() > 5 && subject.starts_with(b"_GR_."),
-        Some(b'$') => !system && subject.starts_with(b"$NRG."),
+        Some(b'$') => subject.starts_with(if system { CLUSTER_PREFIX } else { b"$NRG." }),
         _ => false,
     }
 }

@@ -12,23 +12,27 @@ const DOTS: usize = 8;
 pub(crate) struct Pushed<'a> {
     /// The reply subject. It goes before the message's `tail`, which begins behind it.
     pub(crate) reply: &'a [u8],
-    /// The line up to the reply subject.
-    pub(crate) prefix: Vec<u8>,
+    /// The subject that the message is stored under.
+    pub(crate) subject: &'a [u8],
 }
 
 impl<'a> Pushed<'a> {
-    /// For one subscription of a client; None for every other message.
+    /// `None` unless the message is a consumer delivery.
     #[inline]
-    pub(crate) fn of(message: &Message<'a>, sub: &Sub) -> Option<Self> {
-        if message.reply.first() != Some(&b'$') || !message.from_kind.is_server() {
+    pub(crate) fn of(message: &Message<'a>) -> Option<Self> {
+        if message.reply.first() != Some(&b'$') {
             return None;
         }
-        Self::unwrap(message, sub)
+        split(message.reply).map(|(reply, subject)| Self { reply, subject })
     }
 
-    fn unwrap(message: &Message<'a>, sub: &Sub) -> Option<Self> {
-        let (reply, subject) = split(message.reply)?;
-        Some(Self { reply, prefix: [b"HMSG ", subject, b" ", &*sub.sid, b" "].concat() })
+    /// The control line for one subscription, up to the reply subject.
+    pub(crate) fn prefix<'l>(&self, sub: &Sub, line: &'l mut Vec<u8>) -> &'l [u8] {
+        line.clear();
+        for part in [b"HMSG ", self.subject, b" ", &sub.sid, b" "] {
+            line.extend_from_slice(part);
+        }
+        line
     }
 
     /// The message as the client gets it.

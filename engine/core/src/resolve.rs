@@ -4,6 +4,7 @@ use crate::conn::{Kind, Sub};
 use crate::engine::Engine;
 use crate::fib::{QueueRoute, Route, Target};
 use crate::gateway_replies::RoutedReply;
+use crate::reserved::{is_jetstream_subscription, Guard, CLUSTER_PREFIX};
 
 /// Subjects that say which delivery they are about: each is used once, hardly ever twice.
 const ACKNOWLEDGEMENTS: &[u8] = b"$JS.ACK.";
@@ -33,18 +34,21 @@ impl Engine {
         }
         let passes = is_single || !keeps && !account.routes.is_worth_it(subject);
         let mut route = if passes { account.routes.recycled() } else { Route::default() };
+        route.guard = account.guard(subject);
         if let Some(reply) = RoutedReply::read(subject).filter(|_| self.meets_ways()) {
             self.add_way_back(number, &reply, subject, &mut route);
             return self.accounts.get_mut(number as usize).map_or(u32::MAX, |a| a.routes.insert(subject, route));
         }
         self.add_everybody(number, subject, &mut route);
-        if self.has_peers() {
+        let is_public = !route.guard.is_internal();
+        if is_public && !self.gateways.outbound.is_empty() {
             self.add_neighbours(number, subject, &mut route);
-            if subject.starts_with(ABOUT_STREAMS) {
-                stay_with_own_streams(&mut route);
+            // Another cluster may have a stream of the same name.
+            if subject.starts_with(ABOUT_STREAMS) && self.is_for_own_cluster(number, subject) {
+                route.peers.iter_mut().filter(|peer| peer.kind == Kind::GatewayOut).for_each(|peer| peer.plain = false);
             }
         }
-        if let Some(account) = self.accounts.get(number as usize) {
+        if let Some(account) = self.accounts.get(number as usize).filter(|_| is_public) {
             if account.importers.is_some() || account.imported.is_some() {
                 self.add_crossings(number, subject, &mut route);
             }
@@ -56,19 +60,36 @@ impl Engine {
         }
     }
 
-    fn has_peers(&self) -> bool {
-        !self.peers.is_empty() || self.leafs > 0 || !self.gateways.outbound.is_empty()
+    /// Whether JetStream in this cluster subscribes to the subject.
+    fn is_for_own_cluster(&self, number: u32, subject: &[u8]) -> bool {
+        let Some(account) = self.accounts.get(number as usize) else { return false };
+        let is_jetstream = |sub: &Sub| {
+            let conn =
+                self.conns.get(sub.conn).filter(|_| sub.origin.is_none() && is_jetstream_subscription(&sub.subject));
+            conn.is_some_and(|conn| conn.kind == Kind::JetStream || conn.admission.jetstream)
+        };
+        let mut found = false;
+        account
+            .interest
+            .matching(subject, |subs| found |= subs.iter().filter_map(|&sub| self.subs.get(sub)).any(is_jetstream));
+        found
+    }
+
+    /// Internal traffic goes only to roles that ask for it by name, never to a client's `>`.
+    fn may_receive(&self, guard: Guard, sub: &Sub) -> bool {
+        let is_role = || self.conns.get(sub.conn).is_some_and(|conn| guard.includes(conn.kind));
+        !guard.is_internal() || (sub.subject.starts_with(CLUSTER_PREFIX) && is_role())
     }
 
     /// Adds the subscriptions of an account and the other servers that want `subject` there, with one look at its interest.
     fn add_everybody(&self, number: u32, subject: &[u8], route: &mut Route) {
-        let (Some(account), has_peers) = (self.accounts.get(number as usize), self.has_peers()) else { return };
+        let Some(account) = self.accounts.get(number as usize) else { return };
         account.interest.matching(subject, |found| {
             for &sub in found {
-                match self.subs.get(sub) {
+                match self.subs.get(sub).filter(|entry| self.may_receive(route.guard, entry)) {
                     Some(entry) if entry.weight == 0 => add_target(route, subject, sub, entry),
-                    Some(entry) if has_peers => self.add_wish((account, subject), entry, route, |_| true),
-                    _ => {}
+                    Some(entry) => self.add_wish((account, subject), entry, route, |_| true),
+                    None => {}
                 }
             }
         });
@@ -85,15 +106,6 @@ impl Engine {
                 }
             }
         });
-    }
-}
-
-/// Streams of other clusters may have the same names: what is meant for those of this one is not for them.
-fn stay_with_own_streams(route: &mut Route) {
-    if route.peers.iter().any(|peer| peer.plain && peer.kind.keeps_streams()) {
-        for peer in route.peers.iter_mut().filter(|peer| peer.kind == Kind::GatewayOut) {
-            peer.plain = false;
-        }
     }
 }
 

@@ -6,29 +6,31 @@
 
 use std::sync::Arc;
 
-use crate::conn::Conn;
+use crate::conn::{Conn, Sub};
 use crate::engine::Engine;
 use crate::permit::Permit;
+use crate::reserved::Guard;
 
 impl Conn {
     /// What is agreed on with a server of the cluster. Rights of leaf nodes are another matter (`leafs`).
-    fn agreed(&self) -> Option<&Permit> {
-        self.admission.permit.as_deref().filter(|_| self.kind.is_route())
+    /// Internal traffic is exempt, so that an allow list need not name it.
+    fn agreed(&self, guard: Guard) -> Option<&Permit> {
+        self.admission.permit.as_deref().filter(|_| self.kind.is_route() && !guard.is_internal())
     }
 
     /// Whether this peer is told that a subject is wanted here.
-    pub(crate) fn may_import(&self, subject: &[u8]) -> bool {
-        self.agreed().is_none_or(|permit| permit.can_publish(subject))
+    pub(crate) fn may_import(&self, guard: Guard, subject: &[u8]) -> bool {
+        self.agreed(guard).is_none_or(|permit| permit.can_publish(subject))
     }
 
     /// Whether what this peer wants is taken note of.
-    pub(crate) fn may_export(&self, subject: &[u8]) -> bool {
-        self.agreed().is_none_or(|permit| permit.can_subscribe(subject, None))
+    pub(crate) fn may_export(&self, guard: Guard, subject: &[u8]) -> bool {
+        self.agreed(guard).is_none_or(|permit| permit.can_subscribe(subject, None))
     }
 
     /// Whether messages on a subject are kept from this peer, although it may want more than that.
-    pub(crate) fn withholds(&self, subject: &[u8]) -> bool {
-        self.agreed().is_some_and(|permit| permit.denies_delivery(subject, None))
+    pub(crate) fn withholds(&self, guard: Guard, subject: &[u8]) -> bool {
+        self.agreed(guard).is_some_and(|permit| permit.denies_delivery(subject, None))
     }
 }
 
@@ -42,8 +44,11 @@ impl Engine {
         let gone: Vec<u32> = conn.subs.values().copied().collect();
         for number in gone {
             let conn = self.conns.get(slot);
-            let forbidden = |subject: &[u8]| conn.is_some_and(|conn| !conn.may_export(subject));
-            if self.subs.get(number).is_some_and(|sub| forbidden(&sub.subject)) {
+            let forbidden = |sub: &Sub| {
+                let guard = self.accounts.get(sub.account as usize).map_or(Guard::Open, |a| a.guard(&sub.subject));
+                conn.is_some_and(|conn| !conn.may_export(guard, &sub.subject))
+            };
+            if self.subs.get(number).is_some_and(forbidden) {
                 self.remove_sub(number);
             }
         }
@@ -51,9 +56,9 @@ impl Engine {
         for account in &mut self.accounts {
             account.routes.forget_all();
         }
-        self.tell_anew(slot, |conn, subject| {
-            let could = before.as_deref().is_none_or(|permit| permit.can_publish(subject));
-            let can = conn.may_import(subject);
+        self.tell_anew(slot, |conn, guard, subject| {
+            let could = guard.is_internal() || before.as_deref().is_none_or(|permit| permit.can_publish(subject));
+            let can = conn.may_import(guard, subject);
             (could != can).then_some(can)
         });
         self.settle();
@@ -62,7 +67,7 @@ impl Engine {
     /// Tells another server again what is wanted of it: it may have ignored some of it until now.
     pub fn tell_again(&mut self, cid: u64) {
         let Some(slot) = self.slot_of(cid).filter(|slot| self.peers.contains(slot)) else { return };
-        self.tell_anew(slot, |conn, subject| conn.may_import(subject).then_some(true));
+        self.tell_anew(slot, |conn, guard, subject| conn.may_import(guard, subject).then_some(true));
         self.settle();
     }
 }

@@ -4,6 +4,7 @@ use crate::conn::Sub;
 use crate::engine::Engine;
 use crate::errors::{self, CloseReason};
 use crate::event::{Event, Violation};
+use crate::reserved::THROTTLE_QUEUE;
 use crate::subject;
 
 /// Queue group name that servers keep for themselves.
@@ -14,7 +15,7 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let verbose = conn.admission.wishes.verbose;
         let permitted = conn.admission.permit.as_ref().is_none_or(|permit| permit.can_subscribe(subject, queue));
-        if !permitted || queue == Some(RESERVED_QUEUE) {
+        if !permitted || queue == Some(RESERVED_QUEUE) || queue == Some(THROTTLE_QUEUE) {
             let text = violation(subject, queue);
             self.refuse_subscription(slot, (subject, queue, sid), &text);
             return;
@@ -62,6 +63,7 @@ impl Engine {
         let number = conn.admission.account;
         let Some(account) = accounts.get_mut(number as usize) else { return };
         let filtered = conn.admission.permit.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
+        conn.filters_deliveries |= filtered;
         let sub = subs.insert(Sub {
             conn: slot,
             account: number,
@@ -84,13 +86,14 @@ impl Engine {
         account.newest_sub_ns = conn.last_in_ns;
         conn.subs.insert(sid.into(), sub);
         self.forget_routes(number, subject);
+        self.note_interest(number, subject, queue, true);
         if self.settings.routes || self.leafs > 0 {
             self.interest_changed(slot, None, (number, subject, queue), 1);
         }
     }
 
     /// Interest in `subject` changed.
-    fn forget_routes(&mut self, number: u32, subject: &[u8]) {
+    pub(crate) fn forget_routes(&mut self, number: u32, subject: &[u8]) {
         let Some(account) = self.accounts.get_mut(number as usize) else { return };
         if subject::has_wildcard(subject) {
             account.routes.forget_all();
@@ -155,6 +158,7 @@ impl Engine {
             }
         }
         self.forget_routes(sub.account, &sub.subject);
+        self.note_interest(sub.account, &sub.subject, sub.queue.as_deref(), false);
         if !sub.quiet && (self.settings.routes || self.leafs > 0) {
             let by = -i64::from(sub.weight.max(1));
             self.interest_changed(sub.conn, sub.origin, (sub.account, &sub.subject, sub.queue.as_deref()), by);

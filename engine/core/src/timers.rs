@@ -50,7 +50,10 @@ impl Engine {
     /// When `tick` should be called next.
     pub fn next_due_ns(&self) -> Option<u64> {
         let of_conns = self.timers.peek().map(|Reverse((due, _, _))| *due);
-        [of_conns, self.crossings.responses.next_due_ns(), self.spares.next_due_ns()].into_iter().flatten().min()
+        [of_conns, self.crossings.responses.next_due_ns(), self.spares.next_due_ns(), self.jetstream.next_due_ns()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Does everything that is due at `now_ns`.
@@ -72,6 +75,7 @@ impl Engine {
                 self.settle();
             }
         }
+        self.tick_role_links(now_ns);
     }
 
     fn look_at(&mut self, slot: u32, now_ns: u64) {

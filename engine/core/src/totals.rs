@@ -20,10 +20,10 @@ impl ByKind {
     pub(crate) fn count(&mut self, kind: Kind) {
         match kind {
             Kind::Client => self.clients += 1,
-            Kind::Route | Kind::Keeper | Kind::KeeperElsewhere => self.routes += 1,
+            Kind::Route => self.routes += 1,
             Kind::GatewayOut | Kind::GatewayIn => self.gateways += 1,
             Kind::LeafBelow | Kind::LeafAbove => self.leafs += 1,
-            Kind::Internal | Kind::Link | Kind::Streams => {}
+            Kind::Internal | Kind::Link | Kind::Streams | Kind::JetStream | Kind::Router | Kind::Sibling => {}
         }
     }
 

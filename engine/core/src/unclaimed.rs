@@ -47,7 +47,8 @@ impl Conn {
 impl Engine {
     /// An account is known now: what other servers want in it counts from here on.
     pub(crate) fn claim(&mut self, account: &[u8]) {
-        let neighbours: Vec<u32> = self.peers.iter().chain(&self.gateways.outbound).copied().collect();
+        let neighbours: Vec<u32> =
+            self.peers.iter().chain(&self.gateways.outbound).copied().chain(self.jetstream.slot()).collect();
         for slot in neighbours {
             let gateway = self.conns.get(slot).is_some_and(|conn| conn.kind.is_gateway());
             let taken = self.conns.get_mut(slot).map(|conn| conn.take_unclaimed(account)).unwrap_or_default();

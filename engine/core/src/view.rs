@@ -99,12 +99,12 @@ impl Engine {
 
     /// All open connections to other servers of the cluster.
     pub fn route_views(&self) -> Vec<ConnView> {
-        self.peers.iter().filter_map(|&slot| self.conns.get(slot)).map(view).collect()
-    }
-
-    /// The output that waits for the server of the cluster that has most of it.
-    pub fn peers_pending(&self) -> usize {
-        self.peers.iter().filter_map(|&slot| self.conns.get(slot)).map(Conn::pending).max().unwrap_or(0)
+        self.peers
+            .iter()
+            .filter_map(|&slot| self.conns.get(slot))
+            .filter(|conn| conn.kind.is_route())
+            .map(view)
+            .collect()
     }
 
     /// All leaf node connections that are up.

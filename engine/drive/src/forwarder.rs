@@ -119,6 +119,11 @@ impl Forwarder {
         self.shared.next_cid()
     }
 
+    /// Skips client ids, so that the routers of one node use disjoint ranges.
+    pub fn skip_cids(&self, count: u64) {
+        self.shared.next_cid.fetch_add(count, Ordering::Relaxed);
+    }
+
     /// What both sides hold.
     pub(crate) fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)

@@ -23,6 +23,7 @@ mod run;
 mod s2;
 mod share;
 pub mod streams;
+mod throttle;
 pub mod tls;
 
 pub use door::Door;

@@ -4,7 +4,7 @@
 //! output following input; a short busy poll after work saves a sleep and a wake-up on every request.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::atomic::Ordering;
@@ -15,6 +15,7 @@ use natsfleet_core::conn::Admission;
 use natsfleet_core::engine::Engine;
 use natsfleet_core::errors::CloseReason;
 use natsfleet_core::outbuf::BORROW_MIN;
+use natsfleet_core::role_link::{Throttled, THROTTLED_READ_BYTES};
 
 use crate::ahead::Ahead;
 use crate::blocks::{Blocks, Input, BLOCK_BYTES};
@@ -60,6 +61,8 @@ pub struct Run {
     pub(crate) lending: Lending,
     pub(crate) sharing: Sharing,
     pub(crate) holding: Holding,
+    /// Throttled publishers by slot, with the end of their pause.
+    pub(crate) throttled: BTreeMap<u32, u64>,
     /// Busy connections that wait for their turn.
     pub(crate) busy: Vec<u64>,
     pub(crate) timers: BinaryHeap<Reverse<(u64, u32, u64)>>,
@@ -91,6 +94,7 @@ impl Run {
             lending: Lending::new(crew),
             sharing: Sharing::default(),
             holding: Holding::default(),
+            throttled: BTreeMap::new(),
             busy: Vec::new(),
             timers: BinaryHeap::new(),
             streams: None,
@@ -155,6 +159,7 @@ impl Run {
             self.serve_busy();
             self.obey();
             self.run_timers();
+            self.release_throttled();
             self.serve_streams();
             if self.engine.has_touched() {
                 self.flush_all(Input::NONE);
@@ -516,6 +521,7 @@ impl Run {
         let mut at = 0;
         let mut need = 1;
         let mut stall = false;
+        let mut throttled = Throttled::default();
         self.holding.begin();
         // Input may be decoded or kept while a decision is awaited; it must not overtake it.
         while at < input.len() && !self.engine.conn(slot).is_some_and(|conn| conn.paused()) {
@@ -523,10 +529,13 @@ impl Run {
             at += fed.used;
             need = fed.need;
             stall |= fed.stall;
+            let more = self.engine.take_throttled();
+            throttled =
+                Throttled { bytes: throttled.bytes + more.bytes, is_shared: throttled.is_shared || more.is_shared };
             if input.len() >= BORROW_MIN || fed.need == 0 {
                 self.flush_all(cycle);
             }
-            if need != 0 || self.engine.conn(slot).is_none() {
+            if need != 0 || throttled.bytes >= THROTTLED_READ_BYTES || self.engine.conn(slot).is_none() {
                 break;
             }
         }
@@ -550,6 +559,8 @@ impl Run {
             if !paused {
                 self.set_timer(slot, rest_ns(input.len()));
             }
+        } else if throttled.bytes > 0 {
+            self.throttle(slot, throttled);
         } else {
             self.hold(slot, input.len());
         }

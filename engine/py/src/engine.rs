@@ -57,6 +57,7 @@ pub(crate) struct Limits {
     conns_max: u64,
     routes: bool,
     gateways: bool,
+    siblings: bool,
 }
 
 impl From<Limits> for Settings {
@@ -79,6 +80,7 @@ impl From<Limits> for Settings {
             conns_max: l.conns_max,
             routes: l.routes,
             gateways: l.gateways,
+            siblings: l.siblings,
         }
     }
 }
@@ -126,7 +128,8 @@ pub(crate) struct Decided {
     origins: (bool, bool, bool),
     peer_hash: Vec<u8>,
     interest_only: bool,
-    within_node: bool,
+    jetstream: bool,
+    natsfleet: bool,
 }
 
 /// `(before_account, after_account, after_rtt)`
@@ -192,7 +195,8 @@ impl From<Decided> for Admission {
             origins: Origins { named: d.origins.0, ended: d.origins.1, unnamed: d.origins.2 },
             peer_hash: d.peer_hash.into(),
             interest_only: d.interest_only,
-            within_node: d.within_node,
+            jetstream: d.jetstream,
+            natsfleet: d.natsfleet,
         }
     }
 }
@@ -336,6 +340,11 @@ impl Engine {
     /// A client id for a connection that is going to be adopted.
     fn next_cid(&self) -> u64 {
         self.forwarder.next_cid()
+    }
+
+    /// Skips client ids.
+    fn skip_cids(&self, count: u64) {
+        self.forwarder.skip_cids(count);
     }
 
     /// Accepts connections from a listening socket: each is greeted with INFO, whose two halves go round the client id

@@ -99,6 +99,7 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
             let asked = (bytes(&timed.requestor), timed.rtt_ns, bytes(&timed.header));
             ("served", account, bytes(&timed.results), status, asked, took_ns, responder).into_pyobject(py)?.into_any()
         }
+        Event::Interest { watch, interested } => ("interest", watch, interested).into_pyobject(py)?.into_any(),
         Event::Slow { cid, text } => ("slow", cid, &*text).into_pyobject(py)?.into_any(),
         Event::Trace { cid, heading, line, body } => {
             let arrow = match heading {

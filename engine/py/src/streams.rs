@@ -85,13 +85,14 @@ impl Streams {
         directory: PathBuf,
         sync_interval_ns: u64,
         number: u32,
-        system_account: u32,
+        raft_address: (u32, String),
         waiting_max: (Option<usize>, Option<usize>),
         keys: Vec<(u64, String, [u8; 32])>,
     ) -> PyResult<Self> {
         let sync_interval = Duration::from_nanos(sync_interval_ns);
         let keys = Keys::named(keys)?;
-        let node = Node { directory, sync_interval, number, system_account, waiting_max, keys };
+        let (system_account, raft_prefix) = raft_address;
+        let node = Node { directory, sync_interval, number, system_account, raft_prefix, waiting_max, keys };
         let kept = Kept::start(engine.forwarder(), &node)?;
         Ok(Self { kept })
     }

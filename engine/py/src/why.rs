@@ -17,8 +17,8 @@ pub fn row(prospect: Prospect) -> Row {
 fn receiver(r: Receiver) -> ReceiverRow {
     let kind = match r.kind {
         Kind::Client => "client",
-        Kind::Internal | Kind::Link | Kind::Streams => "server",
-        Kind::Route | Kind::Keeper | Kind::KeeperElsewhere => "route",
+        Kind::Internal | Kind::Link | Kind::Streams | Kind::JetStream | Kind::Router | Kind::Sibling => "server",
+        Kind::Route => "route",
         Kind::LeafBelow | Kind::LeafAbove => "leafnode",
         Kind::GatewayOut | Kind::GatewayIn => "gateway",
     };

@@ -19,6 +19,7 @@ from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.showing import Showing
 from services.jetstream_node.streams import rules
 from services.jetstream_node.streams.config import REQUEST, shown_stream, stream_config
+from services.jetstream_node.subjects import is_too_long
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.wire.json_text import compact
@@ -233,7 +234,7 @@ class StreamCalls:
             raise Refusal(10003)
         given = read(request.body, _SNAPSHOT, strict=self.options.strict)
         deliver = given.get("deliver_subject", "")
-        if not is_valid_subject(deliver) or has_wildcard(deliver):
+        if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
             raise Refusal(10015)
         piece_bytes = min(max(given.get("chunk_size") or 128 << 10, 1 << 10), 1 << 20)
         window_bytes = min(max(given.get("window_size") or 8 << 20, piece_bytes), 32 << 20)

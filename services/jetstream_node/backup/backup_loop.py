@@ -16,6 +16,7 @@ from services.jetstream_node.advisories import Advisory, about_backup
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, entry, read_entry
 from services.jetstream_node.configs import Config
 from services.jetstream_node.consumers.config import shown_consumer
+from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.subjects import Wanted
@@ -30,7 +31,6 @@ START_S: Final = 0.1
 """Receivers that were there before expect the answer to their request first."""
 INTEREST_S: Final = 2.0
 """How long a receiver may take that only subscribes when it has read the answer, as the command line tool does."""
-LOOK_S: Final = 0.01
 PIECE_BYTES: Final = 1 << 20
 IN_MEMORY_BYTES: Final = 16 << 20
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -43,18 +43,15 @@ Publish = Callable[[int, bytes, bytes, int, bytes], None]
 
 
 class Backups:
-    """All that are under way. `tell` publishes an advisory in an account.
-
-    `is_awaited` says whether somebody there subscribed to exactly this subject, not only to a pattern that matches it.
-    """
+    """All that are under way. `tell` publishes an advisory in an account."""
 
     def __init__(
         self, keeping: Keeping, *, publish: Publish, tell: Callable[[int, Advisory], None],
-        is_awaited: Callable[[int, str], bool], start: int,
+        interest: InterestWatches, start: int,
     ) -> None:  # fmt: skip
         self._keeping = keeping
         self._publish = publish
-        self._is_awaited = is_awaited
+        self._interest = interest
         self._tell = tell
         self.start = start
         """No other start of a process has it: a backup that one was putting into a stream ends with it."""
@@ -98,8 +95,7 @@ class Backups:
         """Waits until somebody listens; whoever has a pattern only is not known by it, and gets everything later."""
         await trio.sleep(START_S)
         with trio.move_on_after(INTEREST_S):
-            while not self._is_awaited(account, deliver):
-                await trio.sleep(LOOK_S)
+            await self._interest.subscribed(account, deliver)
 
     async def _send(
         self, account: int, stream: Stream, state: dict[str, Any], deliver: bytes, piece_bytes: int, window_bytes: int,

@@ -16,6 +16,7 @@ from services.jetstream_node.configs import (
     with_level,
 )
 from services.jetstream_node.refusals import Refusal, invalid_stream
+from services.jetstream_node.subjects import is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.wire.quote import quote
@@ -152,7 +153,7 @@ def _check_push(config: Config, stream: Config) -> None:
     subject = config["deliver_subject"]
     if has_wildcard(subject):
         raise Refusal(10079)
-    if not is_valid_subject(subject):
+    if not is_valid_subject(subject) or is_too_long(subject):
         raise Refusal(10112)
     if any(overlap(subject, taken) for taken in stream["subjects"]):
         raise Refusal(10081)

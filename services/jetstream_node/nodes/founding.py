@@ -10,7 +10,7 @@ What a node promises is on disk before it is said. Pure.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import TypeAlias
 
 from services.shared.records.record import record, replace
@@ -68,12 +68,3 @@ def decide(promise: Promise, heard: Mapping[int, Word], *, me: int, expected: in
         return replace(promise, follows=min(lower))
     followers = sum(word.follows == me for word in heard.values())
     return Found() if followers + 1 >= majority else None
-
-
-def expected_nodes(configured: Collection[str], reached: Mapping[str, str], *, own: str) -> int:
-    """How many nodes belong together at least: those behind the configured routes and this one.
-
-    `reached` are the servers behind routes, as far as they were found, and `own` is this node's: several routes may lead to
-    one server. Nobody makes a group of one.
-    """
-    return max(len({reached.get(url, url) for url in configured} - {own}) + 1, 2)

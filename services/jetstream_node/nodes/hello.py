@@ -7,10 +7,9 @@ import json
 from typing import Any, Final
 
 from services.shared.records.record import fields, record
+from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from services.shared.wire.json_text import compact
 
-HELLO: Final = "$NF.JS.HELLO"
-"""Where that is said, in the system account."""
 _NUMBER_BYTES: Final = 4
 
 
@@ -36,6 +35,7 @@ class Hello:
     knows: bool = False
     leader: int = 0
     leaves: bool = False
+    protocol: int = CLUSTER_PROTOCOL
 
     @property
     def peer(self) -> tuple[int, int]:

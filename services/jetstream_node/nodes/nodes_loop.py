@@ -21,6 +21,7 @@ from services.shared.engine.forwarding import Event
 from services.shared.engine.streams import META, StreamThread
 from services.shared.records.record import replace
 from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
 SAY_S: Final = 1.0
 FEW: Final = 3
@@ -58,6 +59,8 @@ class Nodes:
         self._news = trio.Event()
         self._warned: set[str] = set()
         self._came_ns: dict[int, int] = {}
+        self.on_new: Callable[[int], None] = lambda number: None
+        """Called with the number of a node at its first heartbeat."""
         self.begin: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         """What is to be done when this node begins to lead all others."""
 
@@ -76,7 +79,7 @@ class Nodes:
                 await self._admit()
             if not self._belongs and not warned and trio.current_time() > since + LONG_S:
                 warned = True
-                self._log.warn(f"JetStream: waits for a majority of {self._expected()} nodes that keep streams")
+                self._log.warn(f"Waiting for a majority of {self._expected()} JetStream nodes to form the meta group")
             with trio.move_on_after(SAY_S):
                 await self._news.wait()
             self._news = trio.Event()
@@ -86,6 +89,16 @@ class Nodes:
         hello = read_hello(event[7][event[6] :])
         if hello is None:
             return
+        if hello.protocol != CLUSTER_PROTOCOL:
+            self._warn(
+                hello, f"speaks cluster protocol {hello.protocol}, this node {CLUSTER_PROTOCOL}; ignoring its traffic"
+            )
+            return
+        if hello.domain != self.roster.own.domain:
+            self._warn(
+                hello, f"is in domain {hello.domain!r}, this node in {self.roster.own.domain!r}; ignoring its traffic"
+            )
+            return
         if hello.number == self._leaders.me and hello.start != self.roster.own.start:
             self._warn(hello, "has the same number as this node: was its directory copied?")
         before = self.roster.others().get(hello.number)
@@ -93,16 +106,22 @@ class Nodes:
         if self.roster.hear(hello, time.monotonic_ns()):
             self._news.set()
             self._newest_at = trio.current_time() if before is None else self._newest_at
+            if before is None:
+                self.on_new(hello.number)
         if self.is_there(hello.number):
             if not was_there:
                 self._came_ns[hello.number] = time.monotonic_ns()
             self._leaders.greet(hello.number, anew=before is not None and before.start != hello.start)
 
-    def lost(self, server_id: str) -> None:
-        """The route to a server ended."""
-        number = self.roster.lost(server_id)
-        if number:
-            self._leaders.miss(number)
+    def lost(self, number: int) -> None:
+        """A node is unreachable: its jetstream_node or the route to it has ended."""
+        self.roster.lost(number)
+        self._leaders.miss(number)
+
+    def announce(self, server_id: str = "") -> None:
+        """Sends a heartbeat at once, because routes or this node's server id have changed."""
+        self.roster.own = replace(self.roster.own, server_id=server_id or self.roster.own.server_id)
+        self._news.set()
 
     def take_leader(self, role: str) -> None:
         """The group of all nodes has another leader, or this node another role in it."""
@@ -161,7 +180,7 @@ class Nodes:
             case Join(nodes=nodes):
                 self._thread.join_meta(nodes)
             case Found():
-                self._log.info("JetStream: this node founds the group of those that keep streams")
+                self._log.info("Bootstrapping the JetStream meta group")
                 self._thread.create_meta()
                 self._belongs = True
 

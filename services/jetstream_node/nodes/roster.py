@@ -32,13 +32,11 @@ class Roster:
         self._heard[hello.number] = hello, now_ns
         return before is None or before[0] != hello
 
-    def lost(self, server_id: str) -> int:
-        """The route to a server ended. The number of the node that it was; 0 for none."""
-        for number, (hello, heard_ns) in self._heard.items():
-            if hello.server_id == server_id:
-                self._heard[number] = replace(hello, leaves=True), heard_ns
-                return number
-        return 0
+    def lost(self, number: int) -> None:
+        """A node is unreachable until its next heartbeat."""
+        if number in self._heard:
+            hello, heard_ns = self._heard[number]
+            self._heard[number] = replace(hello, leaves=True), heard_ns
 
     def others(self) -> dict[int, Hello]:
         """What every other node said last, whether it is there or not."""

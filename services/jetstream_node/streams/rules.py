@@ -16,6 +16,7 @@ from services.jetstream_node.configs import (
 )
 from services.jetstream_node.copying.rules import check_copies, check_update
 from services.jetstream_node.refusals import Refusal, invalid_stream, not_built
+from services.jetstream_node.subjects import SUBJECT_BYTES_MAX, is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_fault, local_pattern
@@ -147,6 +148,8 @@ def _check_subjects(config: Config) -> None:
     for at, subject in enumerate(subjects):
         if not is_valid_subject(subject):
             raise invalid_stream("invalid subject")
+        if is_too_long(subject):
+            raise invalid_stream(f"subject is longer than {SUBJECT_BYTES_MAX} bytes")
         earlier = next((other for other in subjects[:at] if overlap(other, subject)), None)
         if earlier is not None:
             raise invalid_stream(f"subject {quote(earlier)} overlaps with {quote(subject)}")

@@ -30,7 +30,8 @@ def leaf_loops(
     check: CheckLater, log: Logger,
 ) -> LeafLoops:  # fmt: skip
     """The leaf node connections of a server."""
-    fallback = _lone_cluster(plan)
+    # A server that dials hubs needs a cluster name, even if it is alone.
+    fallback = plan.identity.server_name or plan.identity.server_id
 
     def own_cluster() -> str:
         return cluster() or (fallback if loops.dials else "")
@@ -66,19 +67,6 @@ def leaf_terms(plan: RolePlan, options: Options, directory: Directory) -> LeafTe
     )
 
 
-def _lone_cluster(plan: RolePlan) -> str:
-    """Who dials hubs needs a name for its cluster, even if it is alone (reference: wire protocol 4.3).
-
-    The routers of one node have the same one, made of what they keep to themselves.
-    """
-    cluster = plan.options.cluster
-    if cluster is None or not cluster.hidden:
-        return plan.identity.server_name or plan.identity.server_id
-    import hashlib  # Only nodes with several routers need it.
-
-    return f"node-{hashlib.sha256(cluster.name.encode()).hexdigest()[:16]}"
-
-
 def _own_server(plan: RolePlan, options: Options, leafnodes: LeafnodesOptions) -> OwnServer:
     identity = plan.identity
     host, port = leafnodes.host, plan.ports.get(LEAF_LISTENER, leafnodes.port)
@@ -100,5 +88,5 @@ def _own_server(plan: RolePlan, options: Options, leafnodes: LeafnodesOptions) -
         tls_required=leafnodes.tls is not None,
         tls_verify=leafnodes.tls is not None and (leafnodes.tls.verify or leafnodes.tls.verify_and_map),
         jetstream=options.jetstream is not None,
-        domain=options.jetstream.domain if options.jetstream is not None else "",
+        domain=options.js_domain.name,
     )

@@ -23,18 +23,21 @@ from services.router.leafs.leaf_lines import (
     OwnServer,
     connect_info,
     greeting,
+    jetstream_offer,
     parse_leaf_connect,
     shown_connect,
 )
 from services.router.leafs.leaf_roster import LeafPeer, LeafRoster, leaf_note, leaf_prefix
 from services.router.leafs.leaf_rules import LeafRules, seen_from_here
+from services.router.leafs.shared_domain import LeafConnection, SharedDomain
 from services.router.rib.permits import PermitBook
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.handover import Handover
 from services.shared.engine.rules import Permit, compile_permit
 from services.shared.identity.certificates import PeerCertificate
-from services.shared.member.accounts import AccountNumbers
+from services.shared.identity.permissions import Permissions
+from services.shared.member.accounts import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.member.compression import NOT_SUPPORTED, OFF
 from services.shared.member.engine_limits import payload_limit, subscription_limit
 from services.shared.member.routes.route_info import MalformedLineError
@@ -109,7 +112,7 @@ class LeafDesk:
     """Welcomes leaf nodes and settles what they say. `cluster` tells the name of this server's cluster."""
 
     __slots__ = ("_admitted", "_check", "_engine", "_log", "_newcomers", "_numbers", "_permits", "cluster", "endings",
-                 "on_admitted", "roster", "rules", "server", "wall_ns")  # fmt: skip
+                 "on_admitted", "roster", "rules", "server", "shared_domain", "wall_ns")  # fmt: skip
 
     def __init__(
         self, *, engine: Forwarding, rules: LeafRules, server: OwnServer, numbers: AccountNumbers, roster: LeafRoster,
@@ -131,6 +134,18 @@ class LeafDesk:
         """The time that JWTs are judged by."""
         self.endings: Endings | None = None
         """Remembers until when they hold."""
+        self.shared_domain = SharedDomain(apply=self._apply, offer=self._offer_jetstream, defers=not server.jetstream)
+
+    def _apply(self, cid: int, permissions: Permissions) -> None:
+        self._engine.set_permit(cid, self._permits.permit(permissions))
+
+    def _offer_jetstream(self, cid: int) -> None:
+        self._engine.tell_peer(cid, jetstream_offer(self.server, cluster=self.cluster(), client_id=cid))
+
+    def extends(self, remote: RemoteOptions, hub: HubInfo) -> bool:
+        """Whether this server asks to use the hub's streams on a connection that it dials."""
+        is_system = (remote.account or GLOBAL_ACCOUNT) == self.directory.system_account
+        return self.rules.extends_hub and is_system and not remote.hub and hub.domain == self.server.domain
 
     def follow(self, rules: LeafRules) -> None:
         """Another configuration is in force. Who may do something else now, or nothing, has to come again."""
@@ -274,13 +289,19 @@ class LeafDesk:
             incoming_denied=remote.deny_imports,
             outgoing_denied=remote.deny_exports,
             responses=given,
-            is_system=account.is_system,
         )
+        blocked = self.rules.blocked(account.name, is_system=account.is_system)
+        hub = LeafConnection(server_id=peer.server_id, permissions=permissions, blocked=blocked)
+        self.shared_domain.hub_joined(peer.cid, hub)
+        if self.extends(remote, info) and not info.is_natsfleet:
+            self._log.warn(
+                f"{peer.log_prefix} - JetStream not extended: the hub is not natsfleet. Use default_js_domain"
+            )
         limits = effective_limits(account, self.directory)
         return replace(
             self.held(peer.cid),
             account=self._numbers.number(account.name),
-            permit=self._permits.permit(permissions),
+            permit=self._permits.permit(hub.effective()),
             headers=info.headers and self.directory.headers_supported,
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
@@ -293,6 +314,7 @@ class LeafDesk:
     def forget(self, cid: int) -> LeafNewcomer | None:
         """The connection is gone; returns it if it was never settled."""
         self._admitted.pop(cid, None)
+        self.shared_domain.forget(cid)
         if self.endings is not None:
             self.endings.drop(cid)
         return self._newcomers.pop(cid, None)
@@ -378,7 +400,14 @@ class LeafDesk:
             self.endings.follow(newcomer.cid, admitted)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
-        self._engine.readmit(self._handover(connect, admitted, peer))
+        leaf = self._connection(connect, admitted)
+        self._engine.readmit(self._handover(connect, admitted, peer, leaf))
+        shares = self.rules.offers_jetstream and account.is_system and connect.domain == self.server.domain
+        if extends := shares and connect.extends_jetstream:
+            self._log.info(
+                f"{peer.log_prefix} - Extending JetStream domain {quote(connect.domain)} to {peer.remote_name}"
+            )
+        self.shared_domain.leaf_joined(peer.cid, leaf, extends=extends)
         self.on_admitted(peer)
 
     def _objection(self, connect: LeafConnect, admitted: Admitted) -> _Refusal | None:
@@ -403,16 +432,20 @@ class LeafDesk:
             return _Refusal(reason=CloseReason.CLUSTER_NAMES_IDENTICAL, text=SAME_CLUSTER)
         return None
 
-    def _handover(self, connect: LeafConnect, admitted: Admitted, peer: LeafPeer) -> Handover:
-        account, limits, given = admitted.account, admitted.limits, admitted.permissions
+    def _connection(self, connect: LeafConnect, admitted: Admitted) -> LeafConnection:
+        account, given = admitted.account, admitted.permissions
         permissions = seen_from_here(
             incoming=None if given is None else given.publish,
             outgoing=None if given is None else given.subscribe,
             incoming_denied=(),
             outgoing_denied=connect.deny_publish,
             responses=given,
-            is_system=account.is_system,
         )
+        blocked = self.rules.blocked(account.name, is_system=account.is_system)
+        return LeafConnection(server_id=connect.server_id, permissions=permissions, blocked=blocked)
+
+    def _handover(self, connect: LeafConnect, admitted: Admitted, peer: LeafPeer, leaf: LeafConnection) -> Handover:
+        account, limits, given = admitted.account, admitted.limits, admitted.permissions
         info = connect_info(
             self.server, cluster=self.cluster(), client_id=peer.cid, account=account.name, is_system=account.is_system,
             permissions=given,
@@ -420,7 +453,7 @@ class LeafDesk:
         return replace(
             self.held(peer.cid),
             account=self._numbers.number(account.name),
-            permit=self._permits.permit(permissions),
+            permit=self._permits.permit(leaf.effective()),
             headers=connect.headers and self.directory.headers_supported,
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),

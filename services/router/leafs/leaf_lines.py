@@ -9,6 +9,7 @@ from typing import Any, Final
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.member.routes.route_info import MalformedLineError, Members, json_object, render
 from services.shared.records.record import field, record
+from services.shared.telemetry.release import PRODUCT
 
 LEAF_PROTOCOL: Final = 1
 """INFO at any time is understood, tracing of messages across servers is not."""
@@ -38,6 +39,9 @@ class HubInfo:
     ws_connect_urls: tuple[str, ...]
     compression: str
     permissions: Permissions | None
+    is_natsfleet: bool = False
+    shares_jetstream: bool = False
+    """The hub accepts JetStream requests without a domain prefix on this connection."""
 
 
 @record
@@ -57,6 +61,8 @@ class LeafConnect:
     compress_mode: str
     lang: str
     gateway: str
+    extends_jetstream: bool = False
+    """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
 
 
 @record
@@ -93,6 +99,8 @@ def parse_hub_info(text: bytes) -> HubInfo:
         ws_connect_urls=read.texts("ws_connect_urls"),
         compression=read.text("compression"),
         permissions=_permissions(members),
+        is_natsfleet=read.text("go").startswith(PRODUCT),
+        shares_jetstream=read.flag("shares_jetstream"),
     )
 
 
@@ -113,6 +121,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         compress_mode=read.text("compress_mode"),
         lang=read.text("lang"),
         gateway=read.text("gateway"),
+        extends_jetstream=read.flag("extends_jetstream"),
     )
 
 
@@ -169,6 +178,11 @@ def update(server: OwnServer, *, cluster: str, client_id: int) -> bytes:
     return _info(server, cluster=cluster, client_id=client_id, members={})
 
 
+def jetstream_offer(server: OwnServer, *, cluster: str, client_id: int) -> bytes:
+    """The INFO that lets a leafnode send JetStream requests without a domain prefix."""
+    return _info(server, cluster=cluster, client_id=client_id, members={"shares_jetstream": True})
+
+
 def _info(server: OwnServer, *, cluster: str, client_id: int, members: Mapping[str, Any]) -> bytes:
     shown = f"[{server.host}]" if ":" in server.host else server.host
     return render(
@@ -203,7 +217,7 @@ def _info(server: OwnServer, *, cluster: str, client_id: int, members: Mapping[s
 
 def connect_line(
     server: OwnServer, *, cluster: str, headers: bool, is_hub: bool, deny_publish: Iterable[str], isolate: bool,
-    remote_account: str, compress_mode: str, proof: Proof,
+    remote_account: str, compress_mode: str, proof: Proof, extends_jetstream: bool = False,
 ) -> bytes:  # fmt: skip
     """Our CONNECT."""
     return render(
@@ -224,6 +238,7 @@ def connect_line(
             "headers": headers,
             "jetstream": server.jetstream,
             "deny_pub": tuple(deny_publish),
+            "extends_jetstream": extends_jetstream or None,
             "isolate": isolate,
             "compress_mode": compress_mode,
             "remote_account": remote_account,

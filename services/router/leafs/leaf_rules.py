@@ -45,6 +45,18 @@ class LeafRules:
     isolate: bool
     ping_interval_ns: int
     watch: Watch
+    open_accounts: frozenset[str] = frozenset()
+    """Accounts with an empty `default_js_domain`: their JetStream subjects cross leafnode connections."""
+    offers_jetstream: bool = False
+    """Leafnodes in this server's domain may use its streams."""
+    extends_hub: bool = False
+    """This server asks to use the streams of a hub in its domain."""
+
+    def blocked(self, account: str, *, is_system: bool) -> tuple[str, ...]:
+        """The JetStream subjects that do not cross a connection of this account."""
+        if account in self.open_accounts:
+            return ()
+        return SYSTEM_STREAM_SUBJECTS if is_system else STREAM_SUBJECTS
 
     def is_too_old(self, version: str) -> bool:
         """Whether a server of that version is refused; a version that cannot be read counts as too old."""
@@ -58,7 +70,14 @@ class LeafRules:
 
 def compile_leaf_rules(options: Options, leafnodes: LeafnodesOptions, directory: Directory) -> LeafRules:
     """The rules of a listener for leaf nodes. Users of the block replace those for clients."""
+    open_accounts = frozenset(account for account, domain in options.default_js_domain.items() if not domain)
+    domain, has_jetstream = options.js_domain, options.jetstream is not None
+    is_declared = bool(domain.name) or domain.extension_hint == "will_extend"
+    may_extend = is_declared or (has_jetstream and options.cluster is not None)
     return LeafRules(
+        open_accounts=open_accounts,
+        offers_jetstream=(is_declared or has_jetstream) and not open_accounts,
+        extends_hub=may_extend and domain.extension_hint != "no_extend" and not open_accounts,
         directory=_own_users(leafnodes, directory) if leafnodes.users else _users_of_clients(leafnodes, directory),
         default_account=leafnodes.account or GLOBAL_ACCOUNT,
         connect_within_ns=connect_within_ns(leafnodes),
@@ -111,14 +130,22 @@ def _user(user: LeafUserOptions) -> User:
 
 def seen_from_here(
     *, incoming: SubjectPermission | None, outgoing: SubjectPermission | None, incoming_denied: Iterable[str],
-    outgoing_denied: Iterable[str], responses: Permissions | None, is_system: bool,
+    outgoing_denied: Iterable[str], responses: Permissions | None,
 ) -> Permissions:  # fmt: skip
-    """What may come in over a leaf node connection (`publish`) and go out (`subscribe`), with what never crosses."""
-    never = SYSTEM_STREAM_SUBJECTS if is_system else STREAM_SUBJECTS
+    """What may come in over a leaf node connection (`publish`) and go out (`subscribe`)."""
     return Permissions(
-        publish=_without(incoming, (*incoming_denied, *never)),
-        subscribe=_without(outgoing, (*outgoing_denied, *never)),
+        publish=_without(incoming, tuple(incoming_denied)),
+        subscribe=_without(outgoing, tuple(outgoing_denied)),
         responses=None if responses is None else responses.responses,
+    )
+
+
+def with_denied(permissions: Permissions, *, incoming: tuple[str, ...], outgoing: tuple[str, ...]) -> Permissions:
+    """The permissions of a connection with more subjects denied."""
+    return replace(
+        permissions,
+        publish=_without(permissions.publish, incoming),
+        subscribe=_without(permissions.subscribe, outgoing),
     )
 
 

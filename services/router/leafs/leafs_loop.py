@@ -183,6 +183,7 @@ class LeafLoops:
             remote_account=remote.account or GLOBAL_ACCOUNT,
             compress_mode=compression,
             proof=prove(url, secret, nonce=hub.nonce),
+            extends_jetstream=self.desk.extends(remote, hub),
         )
 
     def own_cluster(self) -> str:
@@ -244,7 +245,10 @@ class LeafLoops:
         loop = self._dialled.get(cid)
         try:
             if loop is not None:
-                loop.learn(parse_hub_info(text))
+                info = parse_hub_info(text)
+                loop.learn(info)
+                if info.shares_jetstream and self.desk.rules.extends_hub and info.domain == self.desk.server.domain:
+                    self.desk.shared_domain.hub_offered(cid)
         except MalformedLineError as error:
             self._log.error(f"{self.prefix(cid)} - Error processing leafnode INFO: {error}")
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)

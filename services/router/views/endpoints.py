@@ -16,10 +16,9 @@ from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.views import SubscriptionView
 from services.shared.identity.permissions import Permissions
-from services.shared.member.encoding import encoded
 from services.shared.member.server_info import server_info
 from services.shared.member.system_services import Asker, Endpoint, EndpointError, Request, SystemServices
-from services.shared.records.record import record, replace
+from services.shared.records.record import replace
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.runtime.usage import ProcessUsage, core_count, usable_cores
 
@@ -29,14 +28,6 @@ if TYPE_CHECKING:
 
 HTTP_REQUESTS: Final = "http_requests"
 """An option that only the monitor of this node may use: its counters, to be shown with the rest."""
-
-
-@record
-class EncodedAnswer:
-    """An answer as it is sent: a header block, or none, and the body."""
-
-    headers: bytes
-    body: bytes
 
 
 class RouterEndpoints:
@@ -60,7 +51,7 @@ class RouterEndpoints:
             "ROUTEZ": Endpoint(
                 self._routez,
                 kind="RoutezEventOptions",
-                members={"subscriptions": "bool", "subscriptions_detail": "bool", "processes": "bool"},
+                members={"subscriptions": "bool", "subscriptions_detail": "bool"},
             ),
             "GATEWAYZ": Endpoint(self._gatewayz, kind="GatewayzEventOptions", members=standalone.GATEWAYZ_MEMBERS),
             "LEAFZ": Endpoint(self._leafz, kind="LeafzEventOptions", members=standalone.LEAFZ_MEMBERS),
@@ -103,15 +94,10 @@ class RouterEndpoints:
             certificate_ends=certificate_ends(options),
         )
 
-    def answer(self, name: str, body: bytes, *, headers: bytes, asker: Asker) -> EncodedAnswer | None:
+    def answer(self, name: str, body: bytes, *, asker: Asker) -> bytes | None:
         """The answer of an endpoint, or None when there is none to give."""
         self._follow_cluster()
-        text = self._services.answer(self._table[name], body, asker)
-        if text is None:
-            return None
-        if not headers:
-            return EncodedAnswer(headers=b"", body=text)
-        return EncodedAnswer(**encoded(text, request_headers=headers))
+        return self._services.answer(self._table[name], body, asker)
 
     def _follow_cluster(self) -> None:
         """The name of a cluster may change while it forms."""
@@ -236,7 +222,7 @@ class RouterEndpoints:
 
     def _routez(self, request: Request) -> dict[str, Any]:
         sources = self._sources
-        peers = sources.processes() if request.options.get("processes") else sources.peers()
+        peers = sources.peers()
         name = self._services.info.name
         if not peers:
             return standalone.routez(server_id=sources.server_id, server_name=name, now_ns=sources.wall_ns())

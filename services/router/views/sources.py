@@ -17,6 +17,7 @@ from services.shared.wire.json_text import read_short
 
 if TYPE_CHECKING:
     from services.router.leafs.leaf_roster import LeafPeer
+    from services.router.views.node_counters import Counters
     from services.shared.member.gateways.remote_clusters import RemoteClusters
     from services.shared.member.routes.peer import Peer
 
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 class Sources:
     """The parts of a router that know, and its clock. `unique_id` names events.
 
-    `peers` are the servers with routes, `processes` the same with each process of a node as itself, `leafs` those with leaf
+    `peers` are the servers with routes, `leafs` those with leaf
     node connections, `clusters` the other clusters where there are gateways. `known` has the names of all other servers that
     told of themselves, by id; `reload` asks for a reload, and `profile` for a profile, on behalf of somebody. `is_leaving`
     is true in lame duck mode; `streams` are the figures of the node's streams, as they were told last.
@@ -46,7 +47,8 @@ class Sources:
     profile: Callable[[Asker, Mapping[str, Any]], None]
     is_leaving: Callable[[], bool]
     streams: Callable[[], dict[str, Any]] = dict
-    processes: Callable[[], Sequence[Peer]] = tuple
+    siblings: Callable[[], Sequence[Counters]] = tuple
+    """The counters of the node's other routers."""
 
     def leafs_of(self, account: str) -> int:
         """How many leaf node connections an account has."""
@@ -57,9 +59,15 @@ class Sources:
         configured = self.desk.rules.directory.accounts
         if name:
             wanted = self.engine.views.accounts(self.numbers.number(name)) if name in configured else []
-            return [(name, view) for view in wanted]
+            return [(name, self.of_node(name, view)) for view in wanted]
         named = ((self.numbers.name(view.number), view) for view in self.engine.views.accounts())
-        return [(name, view) for name, view in named if name in configured]
+        return [(name, self.of_node(name, view)) for name, view in named if name in configured]
+
+    def of_node(self, name: str, view: AccountView) -> AccountView:
+        """An account's view with the clients of the node's other routers added."""
+        for counters in self.siblings():
+            view = counters.added_to(name, view)
+        return view
 
     def label(self, account: str) -> str:
         """What people call an account."""
@@ -72,9 +80,11 @@ class Sources:
         )
 
     def totals(self) -> dict[str, int]:
-        """Counters of the whole router, with those who never got as far as the engine."""
+        """Counters of the whole node, with those who never got as far as the engine."""
         totals = self.engine.totals()
         totals["total_connections"] += self.ring.unopened
+        for counters in self.siblings():
+            totals |= {name: totals[name] + count for name, count in counters.totals.items()}
         return totals
 
     def note(self, view: ConnectionView) -> dict[str, Any]:

@@ -60,6 +60,8 @@ def compare(*, old: Options, new: Options) -> Refused | Accepted:
             return _refuse(name, before, after)
     if _loses_no_auth_user(old, new):
         return _refuse("NoAuthUser", old.no_auth_user, new.no_auth_user)
+    if old.fleet.role_link != new.fleet.role_link:
+        return Refused(reason="config reload not supported for fleet role_link")
     refused = _refuse_keys(_jetstream(old), _jetstream(new))
     if refused is not None:
         return refused
@@ -162,6 +164,10 @@ def _tls_rate_limit(options: Options) -> str:
     return str(options.tls.connection_rate_limit if options.tls is not None else 0)
 
 
+def _default_domains(options: Options) -> str:
+    return f"map[{' '.join(f'{account}:{domain}' for account, domain in sorted(options.default_js_domain.items()))}]"
+
+
 def _jetstream(options: Options) -> JetStreamOptions:
     return options.jetstream or JetStreamOptions()
 
@@ -216,7 +222,9 @@ _FIXED: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("LameDuckGracePeriod", lambda options: format_duration(options.lame_duck_grace_ns)),
     ("JetStream", lambda options: _flag(options.jetstream is not None)),
     ("JetStreamStoreDir", lambda options: options.store_dir if options.jetstream is not None else ""),
-    ("JetStreamDomain", lambda options: _jetstream(options).domain),
+    ("JetStreamDomain", lambda options: options.js_domain.name),
+    ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
+    ("JsAccDefaultDomain", _default_domains),
     ("NoJetStreamStrict", lambda options: _flag(not _jetstream(options).strict)),
     ("SyncInterval", lambda options: format_duration(_jetstream(options).sync_interval_ns)),
     ("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher]),

@@ -129,7 +129,11 @@ def apply_flags(options: Options, flags: FlagOverrides) -> Options:
     if flags.jetstream is not None:
         from services.shared.config.options.jetstream import JetStreamOptions
 
-        options = replace(options, jetstream=(options.jetstream or JetStreamOptions()) if flags.jetstream else None)
+        options = replace(
+            options,
+            jetstream=(options.jetstream or JetStreamOptions()) if flags.jetstream else None,
+            jetstream_disabled=not flags.jetstream,
+        )
     if flags.tls is False:
         return replace(options, tls=None, tls_from_flags=False)
     if flags.tls is None and flags.tls_verify is None and not _tls_files(flags):

@@ -1,4 +1,7 @@
-"""URLs of servers: `nats[-route]://[user:password@]host:port` (reference: operations 2.2), `nats[-gateway]://` likewise."""
+"""URLs of servers: `nats[-route]://[user:password@]host:port` (reference: operations 2.2), `nats[-gateway]://` likewise.
+
+`tls://` is accepted, too. As in nats-server, the `tls` block alone decides whether a connection is encrypted.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def _parse(text: str, *, what: str) -> RouteUrl:
         host, port = parts.hostname, parts.port
     except ValueError:
         raise ValueError(f"error parsing {what} url [{quote(shown_route_url(text))}]") from None
-    if parts.scheme not in ("nats", f"nats-{what}") or not host or port is None:
+    if parts.scheme not in ("nats", "tls", f"nats-{what}") or not host or port is None:
         raise ValueError(f"error parsing {what} url [{quote(shown_route_url(text))}]: wanted nats://host:port")
     return RouteUrl(host=host, port=port, user=unquote(parts.username or ""), password=unquote(parts.password or ""))
 

@@ -100,6 +100,12 @@ def _fleet(entry: Entry) -> FleetOptions:
     return fleet(entry)
 
 
+def _default_js_domain(entry: Entry) -> object:
+    from services.shared.config.schema_jetstream import default_js_domain
+
+    return default_js_domain(entry)
+
+
 def _jetstream(entry: Entry) -> Fields:
     from services.shared.config.schema_jetstream import jetstream
 
@@ -320,6 +326,7 @@ _RULES: Final = {
         ("leafnodes leaf", "leafnodes", _leafnodes),
         ("gateway", "gateway", _gateway),
         ("jetstream", "*", _jetstream),
+        ("default_js_domain", "default_js_domain", _default_js_domain),
         ("store_dir storedir", "store_dir", _store_dir),
         ("fleet", "fleet", _fleet),
     ),

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
+from urllib.parse import urlsplit
 
 from services.shared.config.assembly import assemble
-from services.shared.config.options.node import FleetOptions
+from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
 from services.shared.config.reading import (
     Entry,
     go_type,
@@ -14,9 +16,12 @@ from services.shared.config.reading import (
     string,
     table,
 )
+from services.shared.wire.quote import quote
 
 ENGINE_THREADS_MAX: Final = 64
 ROUTERS_MAX: Final = 64
+TOKEN_CHARS_MIN: Final = 16
+SOCKET_PATH_BYTES_MAX: Final = 107
 
 
 def fleet(entry: Entry) -> FleetOptions:
@@ -47,9 +52,47 @@ def _routers(entry: Entry) -> int:
     return count
 
 
+def _role_link(entry: Entry) -> RoleLinkOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.problem(f"Expected role_link to be a map, got {go_type(entry.value.data)}")
+    link = assemble(RoleLinkOptions(), read_block(entry.value.data, _LINK_RULES, entry.reading))
+    if link.listen is not None and link.address is None:
+        raise entry.problem("role_link has listen but no address, which the other roles connect to")
+    if not link.token and any(address is not None and not address.path for address in (link.address, link.listen)):
+        raise entry.problem("role_link needs a token on a TCP address")
+    return link
+
+
+def _link_address(entry: Entry) -> LinkAddress:
+    text = string(entry)
+    if text.startswith("unix:"):
+        path = text.removeprefix("unix:")
+        if not 0 < len(path.encode()) <= SOCKET_PATH_BYTES_MAX:
+            raise entry.problem(f"{entry.key} wants a socket path of 1 to {SOCKET_PATH_BYTES_MAX} bytes")
+        return LinkAddress(path=path)
+    with suppress(ValueError):
+        parts = urlsplit(f"//{text}")
+        if parts.hostname and parts.port and not parts.path:
+            return LinkAddress(host=parts.hostname, port=parts.port)
+    raise entry.problem(f'{entry.key} wants "host:port" or "unix:PATH", got {quote(text)}')
+
+
+def _link_token(entry: Entry) -> str:
+    token = string(entry)
+    if len(token) < TOKEN_CHARS_MIN:
+        raise entry.problem(f"the role_link token needs at least {TOKEN_CHARS_MIN} characters")
+    return token
+
+
+_LINK_RULES: Final = table(
+    ("address", "address", _link_address),
+    ("listen", "listen", _link_address),
+    ("token", "token", _link_token),
+)
 _RULES: Final = table(
     ("routers", "routers", _routers),
     ("pending_bytes_max", "pending_bytes_max", _pending_bytes_max),
     ("engine_threads", "engine_threads", _engine_threads),
     ("data_dir", "data_dir", string),
+    ("role_link", "role_link", _role_link),
 )

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Final
 
 from services.shared.config.assembly import Fields, assemble
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
+from services.shared.config.options.node import DomainOptions
 from services.shared.config.reading import (
     Entry,
     boolean,
@@ -32,11 +35,29 @@ def jetstream(entry: Entry) -> Fields:
     """The options of the top level: what streams may take, and where they are kept."""
     wanted = _switch(entry, what="JetStream")
     if wanted is not None:
-        return {"jetstream": JetStreamOptions() if wanted else None}
+        return {"jetstream": JetStreamOptions() if wanted else None, "jetstream_disabled": not wanted}
     fields = read_block(entry.value.data, _RULES, entry.reading, unknown=_unknown)  # type: ignore[arg-type]
     top = {"store_dir": fields.pop("store_dir")} if "store_dir" in fields else {}
     enabled = fields.pop("enabled", True)
-    return {**top, "jetstream": assemble(JetStreamOptions(), fields) if enabled else None}
+    domain = DomainOptions(name=str(fields.get("domain", "")), extension_hint=str(fields.pop("extension_hint", "")))
+    return {
+        **top,
+        "js_domain": domain,
+        "jetstream_disabled": not enabled,
+        "jetstream": assemble(JetStreamOptions(), fields) if enabled else None,
+    }
+
+
+def default_js_domain(entry: Entry) -> Mapping[str, str]:
+    """The domain of each account that has no JetStream on this server."""
+    if not isinstance(entry.value.data, dict):
+        raise entry.problem(f"error default_js_domain config: unsupported type {go_type(entry.value.data)}")
+    domains = {}
+    for account, value in entry.value.data.items():
+        if not isinstance(value.data, str):
+            raise entry.problem(f"interface conversion: interface {{}} is {go_type(value.data)}, not string")
+        domains[account] = value.data
+    return MappingProxyType(domains)
 
 
 def account_jetstream(entry: Entry) -> AccountJetStream | None:
@@ -159,6 +180,7 @@ _RULES: Final = table(
     ("store_dir store storedir", "store_dir", _store_dir),
     ("max_memory_store max_mem_store max_mem", "max_memory_bytes", _memory_size),
     ("max_file_store max_file", "max_file_bytes", _file_size),
+    ("extension_hint", "extension_hint", lambda entry: string(entry).lower()),
     ("domain", "domain", string),
     ("strict", "strict", boolean),
     ("unique_tag", "unique_tag", _unique_tag),

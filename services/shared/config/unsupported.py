@@ -27,7 +27,6 @@ _TOP_LEVEL: Final = (
     ("default_sentinel", Unsupported("nobody stands in for users without a JWT")),
     ("ocsp ocsp_cache", Unsupported(_OCSP, may_be_off=True)),
     ("prof_block_rate", Unsupported("profiles show CPU time and memory, not who waits for locks", may_be_off=True)),
-    ("default_js_domain", Unsupported("accounts without streams of their own have none elsewhere")),
     ("feature_flags", Unsupported("there are no feature flags")),
 )
 _TRACES: Final = "an account has no trace destination of its own"
@@ -37,7 +36,6 @@ _META: Final = "the list of streams is written down by itself"
 _QUEUES: Final = "requests about streams have queues of fixed length"
 _JETSTREAM: Final = (
     ("tpm", Unsupported("keys are not kept in a TPM")),
-    ("extension_hint", Unsupported("a domain is never extended over leaf nodes")),
     ("max_outstanding_catchup", Unsupported(_CATCHUP)),
     ("request_queue_limit info_queue_limit", Unsupported(_QUEUES)),
     ("meta_compact meta_compact_size meta_compact_sync", Unsupported(_META, may_be_off=True)),

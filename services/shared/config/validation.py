@@ -16,12 +16,12 @@ from services.shared.config.leaf_urls import parse_leaf_url, shown_leaf_url
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
 from services.shared.config.units import format_duration
+from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.shared.config.options.cluster import ClusterOptions
     from services.shared.config.options.gateway import GatewayOptions
-    from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
     from services.shared.config.options.websocket import WebsocketOptions
 
@@ -53,13 +53,34 @@ def validate_options(options: Options) -> None:
     _check_advertised("Error setting server INFO with ClientAdvertise value of %s, err=", options.client_advertise)
     _check_monitoring(options)
     _check_proxies(options)
-    if options.jetstream is not None:
-        _check_jetstream(options.jetstream, options)
-
-
-def _check_jetstream(jetstream: JetStreamOptions, options: Options) -> None:
-    if _NOT_IN_DOMAINS.search(jetstream.domain):
+    for account, domain in options.default_js_domain.items():
+        _check_default_domain(options, account=account, domain=domain)
+    if _NOT_IN_DOMAINS.search(options.js_domain.name):
         raise ValidationError("invalid domain name: may not contain ., * or >")
+    if (hint := options.js_domain.extension_hint) not in ("", "will_extend", "no_extend"):
+        raise ValidationError(f"expected 'no_extend' or 'will_extend' for string value, got '{hint}'")
+    if options.jetstream is not None:
+        _check_jetstream(options)
+
+
+def _check_default_domain(options: Options, *, account: str, domain: str) -> None:
+    name, declared = quote(account), next((each for each in options.accounts if each.name == account), None)
+    if options.operators.are_trusted:
+        if not is_public(account, KeyKind.ACCOUNT):
+            raise ValidationError(
+                f"default_js_domain contains account name {name}, which is not a valid public account nkey"
+            )
+    elif declared is None and account != _GLOBAL_ACCOUNT:
+        raise ValidationError(f"in non operator mode, `default_js_domain` references non existing account {name}")
+    elif declared is not None and declared.jetstream is not None and domain:
+        raise ValidationError(f"default_js_domain contains account name {name} with enabled JetStream")
+    if account == (options.system_account or "$SYS"):
+        raise ValidationError(f"system account {name} can not be in default_js_domain")
+    if _NOT_IN_DOMAINS.search(domain):
+        raise ValidationError(f"default_js_domain contains account {name} with invalid domain name {quote(domain)}")
+
+
+def _check_jetstream(options: Options) -> None:
     if options.cluster is None or not options.cluster.port:
         return
     for option, value in (("server_name", options.server_name), ("cluster.name", options.cluster.name)):

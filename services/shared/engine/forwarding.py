@@ -7,7 +7,7 @@ batch, which is short. Questions about what there is are asked of the `views`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from services.shared.engine import _native
 from services.shared.engine.handover import Door, Handover, Watch
@@ -17,6 +17,9 @@ from services.shared.engine.views import EngineViews, ForwardingViews
 from services.shared.wire.close_reasons import CloseReason
 
 Event: TypeAlias = tuple[Any, ...]
+
+_ESCAPES: Final = {ord(blank): f"%{ord(blank):02X}" for blank in " \t\r\n"}
+"""An account name is one argument of a control line."""
 
 
 class EngineControl:
@@ -167,7 +170,15 @@ class Forwarding(EngineControl):
 
         `slot` is its place in the pool of connections to each of them, None when it has one of its own.
         """
-        self._engine.name_account(number, name.encode(), system, slot)
+        self._engine.name_account(number, name.translate(_ESCAPES).encode(), system, slot)
+
+    def unsubscribe(self, tag: int) -> None:
+        """Ends the subscription with this tag, if there is one."""
+        self._engine.unsubscribe(tag)
+
+    def skip_cids(self, count: int) -> None:
+        """Skips client ids, so that the routers of one node use disjoint ranges."""
+        self._engine.skip_cids(count)
 
     def name_gateway(self, *, info: bytes, reply_start: bytes) -> None:
         """What this server says to other clusters: the start of an INFO with a command, and of reply subjects."""

@@ -8,7 +8,7 @@ from services.shared.engine.rules import Permit
 from services.shared.records.record import fields, record
 
 ConnectionKind: TypeAlias = Literal[
-    "client", "link", "route", "keeper", "keeper_elsewhere", "leaf_below", "leaf_above", "gateway_out", "gateway_in"
+    "client", "link", "route", "jetstream", "router", "sibling", "leaf_below", "leaf_above", "gateway_out", "gateway_in"
 ]
 
 
@@ -52,12 +52,12 @@ class Handover:
     that time (0: without limit); with `silent_ok` another first frame becomes a `connect` event with empty arguments.
     `client_info` is what services of other accounts may know (`services/router/client_info.py`), None where none may.
     `kind` is what the other end is (`Kind` in `engine/core/src/conn.rs`): a `client`; a `link` is another process of this
-    node, which is neither counted nor shown; a `route` another server of the cluster, whose handshake is over; a `keeper`
-    the same, which keeps this node's streams; a `keeper_elsewhere` one that keeps others of the cluster; a `leaf_below` a
+    node, which is neither counted nor shown; a `route` another server of the cluster, whose handshake is over; `jetstream`,
+    `router` and `sibling` are role links that speak route frames; a `leaf_below` a
     leaf node, a `leaf_above` a hub. A route is told of all accounts, with `pool_slot` of those with this slot, with
     `one_account` of its own account only. `leaf` is the cluster of a leaf node or hub, and whether other leaf nodes'
     interest is kept from it. `origins` is what a route's server understands of lines on behalf of leaf nodes (`Origins`).
-    What goes over a route `within_node` is counted nowhere.
+    `jetstream` and `natsfleet` describe the server at the other end of a route.
     """
 
     cid: int
@@ -85,7 +85,8 @@ class Handover:
     one_account: bool = False
     peer_hash: bytes = b""
     interest_only: bool = False
-    within_node: bool = False
+    jetstream: bool = False
+    natsfleet: bool = False
     watch: Watch = WATCHED_AS_ALL
 
     def as_mapping(self) -> dict[str, object]:

@@ -25,8 +25,8 @@ PACKET: Final = 7
 """Packets of other nodes: the tag as it is, without a group."""
 COPY: Final = 8
 
-PACKETS: Final = "$NF.JS.RAFT."
-"""In the system account, with a node's number behind it: what this node gets of the others' logs."""
+CONTROL_PLANE_WATCH: Final = 1 << 63
+"""Set in the id of a watch whose reports come as `interest` events of the engine."""
 META: Final = 0
 """The group of the control plane."""
 
@@ -98,12 +98,13 @@ class StreamThread:
         sync_interval_ns: int,
         node: int,
         system_account: int,
+        raft_prefix: str,
         room: Room,
         keys: Sequence[tuple[int, str, bytes]] = (),
     ) -> None:
         self._engine = engine.native
         self._streams = _native.Streams(
-            self._engine, directory, sync_interval_ns, node, system_account, room.as_members(), keys
+            self._engine, directory, sync_interval_ns, node, (system_account, raft_prefix), room.as_members(), keys
         )  # fmt: skip
 
     @property

@@ -201,12 +201,6 @@ class ForwardingViews(EngineViews):
             for percent, mapped, receivers, requests in found
         ]
 
-    def is_subscribed(self, account: int, subject: str) -> bool:
-        """Whether somebody who would get a message asked for exactly this subject."""
-        exactly = subject.encode()
-        found = self.prospects(account, subject, arrived=False)
-        return any(receiver.subscription == exactly for prospect in found for receiver in prospect.receivers)
-
 
 def _parts(cids: Sequence[int]) -> Iterator[Sequence[int]]:
     return (cids[at : at + AT_ONCE_MAX] for at in range(0, len(cids), AT_ONCE_MAX))

@@ -30,6 +30,6 @@ STANDALONE: Final = Face(name="")
 
 
 def shown_cluster(options: Options) -> ClusterOptions | None:
-    """The cluster that the configuration asks for; not the one that a node makes for its own routers."""
+    """The cluster that the configuration asks for."""
     cluster = options.cluster
-    return cluster if cluster is not None and cluster.port != 0 and not cluster.hidden else None
+    return cluster if cluster is not None and cluster.port != 0 else None

@@ -36,7 +36,9 @@ def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
         "remember_routes": not options.no_sublist_cache,
         "report_details": options.log.debug,
         "conns_max": max(options.max_connections, 0),
-        "routes": any(block is not None and block.port != 0 for block in (options.cluster, options.gateway)),
+        "siblings": options.fleet.routers > 1,
+        "routes": options.fleet.routers > 1
+        or any(block is not None and block.port != 0 for block in (options.cluster, options.gateway)),
         "gateways": options.gateway is not None and options.gateway.port != 0,
     }
 

@@ -21,7 +21,7 @@ from services.shared.runtime.control import (
 )
 from services.shared.runtime.role_plan import RolePlan
 
-SOCKETS_MAX: Final = 64
+SOCKETS_MAX: Final = 128
 _CARRIER: Final = b"\0"
 
 

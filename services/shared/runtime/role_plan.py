@@ -15,6 +15,9 @@ from typing import Final
 from services.shared.config.options.node import Options
 from services.shared.records.record import field, record
 
+ROUTER_ROLE: Final = "router"
+JETSTREAM_ROLE: Final = "jetstream_node"
+
 NATS_LISTENER: Final = "nats"
 WEBSOCKET_LISTENER: Final = "websocket"
 CLUSTER_LISTENER: Final = "cluster"
@@ -28,9 +31,8 @@ PROFILE_LISTENER: Final = "profile"
 class Identity:
     """Who this node is, made afresh at every start of the supervisor, kept over restarts of a role.
 
-    `server_id` is a public nkey of type N, `xkey` a public curve key; the seeds are the private halves, as text. A role that
-    is a server beside the first router has an identity of its own; then `node_id` and `node_name` are the node's.
-    `keeper_id` is the server id of the role that keeps the node's streams; only the first router has it.
+    `server_id` is a public nkey of type N, `xkey` a public curve key; the seeds are the private halves, as text. All roles
+    share it; a separately started role learns id and name from the router.
     """
 
     server_id: str
@@ -38,9 +40,6 @@ class Identity:
     xkey: str
     seed: str = ""
     xkey_seed: str = ""
-    node_id: str = ""
-    node_name: str = ""
-    keeper_id: str = ""
 
     def __repr__(self) -> str:
         return f"Identity(server_id={self.server_id!r}, server_name={self.server_name!r})"
@@ -69,3 +68,7 @@ class RolePlan:
     incarnation: int = 0
     argv: tuple[str, ...] = ()
     git_commit: str = ""
+    router_number: int = 1
+    """Of a router: its number in the node. Only the first connects to other servers."""
+    is_separate: bool = False
+    """The role was started by itself (`natsfleet ROLE`), so the node's other roles have other supervisors."""

@@ -15,6 +15,8 @@ pub enum Dialect {
     Leaf,
     /// With the account, never on behalf of a leaf node.
     Gateway,
+    /// With the account; `CTL` lines are allowed.
+    RoleLink,
 }
 
 /// A frame as slices of the input.
@@ -62,6 +64,8 @@ pub enum Frame<'a> {
         /// Something may be wanted in it.
         wanted: bool,
     },
+    /// `CTL arguments` on a role link.
+    Control(&'a [u8]),
     /// What means nothing between servers that are connected: `+OK`.
     Ignored,
 }
@@ -116,13 +120,15 @@ enum Verb {
     Err,
     AccountWanted,
     AccountDeclined,
+    Control,
     Ignored,
 }
 
 /// How a verb ends: some need a blank before their arguments, others ignore what follows.
-const VERBS: [(&[u8], Verb, bool); 15] = [
+const VERBS: [(&[u8], Verb, bool); 16] = [
     (b"RMSG", Verb::Message, true),
     (b"HMSG", Verb::HeaderMessage, true),
+    (b"CTL", Verb::Control, true),
     (b"RS+", Verb::Subscribe, true),
     (b"RS-", Verb::Unsubscribe, true),
     (b"LMSG", Verb::LeafMessage, true),
@@ -188,7 +194,7 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Nex
         return Next::Fault(Fault::ControlLine);
     }
     let route = matches!(dialect, Dialect::Route | Dialect::Account);
-    let named = matches!(dialect, Dialect::Route | Dialect::Gateway);
+    let named = matches!(dialect, Dialect::Route | Dialect::Gateway | Dialect::RoleLink);
     let names = |behalf: bool| Names { origin: route && behalf, account: named };
     let frame = match verb {
         Verb::LeafMessage | Verb::LeafSubscribe | Verb::LeafUnsubscribe if dialect == Dialect::Gateway => {
@@ -209,6 +215,8 @@ pub fn next_frame<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Nex
         Verb::AccountWanted | Verb::AccountDeclined if dialect != Dialect::Gateway => Some(Frame::Ignored),
         Verb::AccountWanted => account(line, true),
         Verb::AccountDeclined => account(line, false),
+        Verb::Control if dialect == Dialect::RoleLink => Some(Frame::Control(line)),
+        Verb::Control => return Next::Fault(Fault::UnknownOperation),
         Verb::Ignored => Some(Frame::Ignored),
     };
     frame.map_or(Next::Fault(Fault::Arguments), |frame| Next::Frame(frame, after))
@@ -299,7 +307,7 @@ fn between(middle: &[u8]) -> Option<(&[u8], &[u8])> {
 #[inline]
 fn usual_message<'a>(input: &'a [u8], limits: &Limits, dialect: Dialect) -> Option<Next<'a>> {
     let named = match dialect {
-        Dialect::Route | Dialect::Gateway => true,
+        Dialect::Route | Dialect::Gateway | Dialect::RoleLink => true,
         Dialect::Account => false,
         Dialect::Leaf => return None,
     };

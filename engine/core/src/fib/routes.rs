@@ -9,6 +9,7 @@ use std::hash::BuildHasher;
 
 use crate::conn::Kind;
 use crate::hash::{seeded, BytesMap};
+use crate::reserved::Guard;
 use crate::slab::Slab;
 
 /// What a remembered route costs beside its targets: its places in the two tables.
@@ -43,6 +44,8 @@ pub struct Peer {
     pub cluster: u32,
     /// It wants the subject outside of queue groups.
     pub plain: bool,
+    /// It takes only what other servers have already sent.
+    pub draining: bool,
     /// The ready-made start of its frame (`RMSG account subject `), in `Route::prefixes`.
     pub prefix_at: u32,
     /// Length of that start.
@@ -86,6 +89,10 @@ pub struct Route {
     pub services: Vec<u32>,
     /// No connection has several of the plain subscriptions. Only remembered routes know.
     pub apart: bool,
+    /// Which messages may take this route.
+    pub guard: Guard,
+    /// A stream that stores the subject is behind: publishers are to be slowed down.
+    pub throttled: bool,
 }
 
 impl Route {
@@ -133,6 +140,7 @@ impl Route {
         self.peers.clear();
         self.prefixes.clear();
         self.services.clear();
+        self.throttled = false;
     }
 
     /// True when nobody receives the subject.

@@ -15,7 +15,7 @@ use std::fmt;
 
 pub(crate) use latency::sampled;
 pub use latency::{LatencySpec, Outcome, Sampling, Timed};
-pub(crate) use request_info::{push_request_info, told, with_request_info, RequestInfo};
+pub(crate) use request_info::{push_request_info, told, with_request_info, without_request_info, RequestInfo};
 pub(crate) use responses::{Response, Responses, Ticket};
 
 use crate::mapping::{Transform, TransformError};

@@ -70,6 +70,21 @@ pub(crate) fn with_request_info(header_bytes: usize, body: &[u8], line: &[u8], o
     length
 }
 
+/// A header block without that line, empty if it had no other; `None` if it does not have the line.
+#[inline]
+pub(crate) fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
+    if block.len() < NAME.len() {
+        return None;
+    }
+    memchr::memchr_iter(b'\n', block).find(|&end| block.get(end + 1..).is_some_and(|line| line.starts_with(NAME)))?;
+    let mut rest = Vec::with_capacity(block.len());
+    push_other_lines(block, &mut rest);
+    if rest.trim_ascii_end() == VERSION {
+        rest.clear();
+    }
+    Some(rest)
+}
+
 /// Copies the lines of other names. A line that starts with a blank belongs to the one before it.
 fn push_other_lines(block: &[u8], out: &mut Vec<u8>) {
     let mut ours = false;

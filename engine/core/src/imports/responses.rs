@@ -114,6 +114,12 @@ impl Responses {
         subject.starts_with(PREFIX) && self.prefixes.get(&account).is_some_and(|prefix| subject.starts_with(prefix))
     }
 
+    /// The open request that `subject` answers in this account.
+    pub fn find(&self, account: u32, subject: &[u8]) -> Option<&Response> {
+        let open = self.open.get(*self.by_subject.get(subject)?)?;
+        Some(&open.response).filter(|response| response.answered_in == account)
+    }
+
     /// How many requests are open.
     #[cfg(test)]
     pub fn len(&self) -> usize {

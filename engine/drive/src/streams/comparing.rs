@@ -14,7 +14,6 @@ use natsfleet_streams::groups::{Other, PeerId, Role};
 use natsfleet_streams::stream::Address;
 
 use super::keeper::Keeper;
-use super::turns::PACKETS;
 use super::Event;
 
 /// How often a leader asks.
@@ -81,7 +80,8 @@ impl Keeper {
             message.extend_from_slice(&fact.hash.to_le_bytes());
         }
         let address = Address { account: self.system_account, watch: 0 };
-        let (to, from) = (format!("{PACKETS}{node}"), format!("{PACKETS}{}", self.me().node));
+        let prefix = &self.raft_prefix;
+        let (to, from) = (format!("{prefix}{node}"), format!("{prefix}{}", self.me().node));
         self.effects.send(address, to.as_bytes(), from.as_bytes(), b"", &message);
     }
 
@@ -112,7 +112,8 @@ impl Keeper {
 
     /// Takes what another node says about hashes.
     pub(super) fn compare(&mut self, sender: &[u8], message: &[u8]) {
-        let number = sender.strip_prefix(PACKETS.as_bytes()).and_then(|number| std::str::from_utf8(number).ok());
+        let number =
+            sender.strip_prefix(self.raft_prefix.as_bytes()).and_then(|number| std::str::from_utf8(number).ok());
         let (Some(node), Some((&kind, facts))) = (number.and_then(|text| text.parse().ok()), message.split_first())
         else {
             return;

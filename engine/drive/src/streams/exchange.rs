@@ -1,15 +1,21 @@
 //! What the forwarding thread and the stream thread pass to each other, whole buffers at a time.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use natsfleet_core::intake::{Room, PACKETS_ROOM};
+use natsfleet_core::intake::{runs, Room, PACKETS_ROOM, PUBLISH, WHAT_BITS};
 
 use crate::forwarder::lock;
 
-/// Bytes of messages that may wait for the stream thread unless something else is configured.
-const PUBLISHES_BYTES_MAX: usize = 64 << 20;
+/// Bytes of messages that may wait for the WAL unless something else is configured. Publishers are throttled long before;
+/// the rest is room for what is already on its way then.
+const PUBLISHES_BYTES_MAX: usize = 256 << 20;
+/// With more than this waiting for the stream thread, the streams that it is for are throttled.
+const THROTTLE_BYTES: usize = 8 << 20;
+/// A stream that adds less than this to the backlog is spared, unless the backlog has grown to a quarter of its limit.
+const MINOR_BYTES: usize = 64 << 10;
 /// Bytes that wait for the forwarding thread: beyond that packets to other nodes are lost.
 const OUTGOING_BYTES_MAX: usize = 64 << 20;
 /// Empty buffers that are kept for later, and how large they may be.
@@ -24,11 +30,18 @@ pub(crate) struct Inbox {
     pub(crate) intake: Vec<Vec<u8>>,
     /// How many of the messages are to be stored.
     publishes: usize,
+    /// Bytes that came for each stream after the backlog had passed the threshold.
+    excess: BTreeMap<u32, usize>,
     pub(crate) commands: Vec<Command>,
     pub(crate) stop: bool,
 }
 
 impl Inbox {
+    /// Whether publishers may have been throttled on account of this backlog.
+    pub(crate) fn was_overloaded(&self) -> bool {
+        !self.excess.is_empty()
+    }
+
     fn is_empty(&self) -> bool {
         self.intake.is_empty() && self.commands.is_empty() && !self.stop
     }
@@ -42,6 +55,9 @@ pub(crate) struct Exchange {
     arrived: Condvar,
     waiting_bytes: AtomicUsize,
     waiting_publishes: AtomicUsize,
+    /// Streams with entries that wait for room in their Raft group, and the bytes of all those entries.
+    queued: Mutex<BTreeSet<u32>>,
+    queued_bytes: AtomicUsize,
     outgoing: Mutex<Vec<Vec<u8>>>,
     /// How much the forwarding thread has to take; 0 when it has taken everything.
     outgoing_bytes: AtomicUsize,
@@ -65,6 +81,8 @@ impl Exchange {
             arrived: Condvar::new(),
             waiting_bytes: AtomicUsize::new(0),
             waiting_publishes: AtomicUsize::new(0),
+            queued: Mutex::default(),
+            queued_bytes: AtomicUsize::new(0),
             outgoing: Mutex::default(),
             outgoing_bytes: AtomicUsize::new(0),
             congested: AtomicBool::new(false),
@@ -87,15 +105,52 @@ impl Exchange {
         self.waiting_bytes.fetch_add(messages.len(), Ordering::AcqRel);
         self.waiting_publishes.fetch_add(publishes, Ordering::AcqRel);
         self.put(|inbox| {
+            if self.is_behind() {
+                for (tag, run) in runs(&messages).filter(|(tag, _)| tag & ((1 << WHAT_BITS) - 1) == PUBLISH) {
+                    *inbox.excess.entry(tag >> WHAT_BITS).or_default() += run.len();
+                }
+            }
             inbox.intake.push(messages);
             inbox.publishes += publishes;
         });
     }
 
+    fn is_behind(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Acquire) > THROTTLE_BYTES || self.is_far_behind()
+    }
+
+    fn is_far_behind(&self) -> bool {
+        self.waiting_bytes.load(Ordering::Acquire) > (self.waiting_max.bytes - PACKETS_ROOM) / 4
+            || self.waiting_publishes.load(Ordering::Acquire) > self.waiting_max.publishes / 4
+    }
+
+    /// The streams whose publishers must be throttled, because the disk or their followers are behind.
+    pub(crate) fn overloaded(&self) -> BTreeSet<u32> {
+        let mut groups = BTreeSet::new();
+        if self.queued_bytes.load(Ordering::Acquire) > 0 {
+            groups.clone_from(&lock(&self.queued));
+        }
+        if self.is_behind() {
+            let spared = if self.is_far_behind() { 0 } else { MINOR_BYTES };
+            groups
+                .extend(lock(&self.inbox).excess.iter().filter(|(_, bytes)| **bytes > spared).map(|(group, _)| group));
+        }
+        groups
+    }
+
+    /// The stream thread reports what waits for room in Raft groups. Returns true if that has changed.
+    pub(crate) fn set_queued(&self, groups: &BTreeSet<u32>, bytes: usize) -> bool {
+        lock(&self.queued).clone_from(groups);
+        self.queued_bytes.swap(bytes, Ordering::AcqRel) != bytes
+    }
+
     /// How much more may be handed in.
     pub(crate) fn room(&self) -> Room {
         Room {
-            bytes: self.waiting_max.bytes.saturating_sub(self.waiting_bytes.load(Ordering::Acquire)),
+            bytes: self
+                .waiting_max
+                .bytes
+                .saturating_sub(self.waiting_bytes.load(Ordering::Acquire) + self.queued_bytes.load(Ordering::Acquire)),
             publishes: self.waiting_max.publishes.saturating_sub(self.waiting_publishes.load(Ordering::Acquire)),
         }
     }

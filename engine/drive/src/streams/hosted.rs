@@ -1,6 +1,6 @@
 //! Streams that come and go: which files they have, and how they come into the log.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use natsfleet_streams::entry::Entry;
 use natsfleet_streams::groups::{PeerId, Role};
@@ -24,6 +24,8 @@ pub struct Home {
 pub(super) struct Hosted {
     pub(super) stream: Stream<StreamFiles>,
     pub(super) entry: Option<Entry>,
+    /// Complete entries that wait until the group has committed earlier ones.
+    pub(super) queued: VecDeque<Vec<u8>>,
     /// Of a stream in memory, which ends with the process: its last entry. It has none in the log.
     pub(super) unlogged: Option<u64>,
     pub(super) leads: bool,
@@ -44,6 +46,7 @@ impl Hosted {
         Self {
             stream,
             entry: None,
+            queued: VecDeque::new(),
             unlogged: None,
             leads: false,
             is_damaged: false,

@@ -37,7 +37,7 @@ use super::transfers::Transfer;
 use super::{Event, Node};
 
 /// The largest entry: a batch that is larger becomes several.
-const ENTRY_BYTES_MAX: usize = 16 << 20;
+const ENTRY_BYTES_MAX: usize = 4 << 20;
 
 /// Of entries that were carried out so many leave their room to others, if it is neither small nor huge.
 const ROOMS_MAX: usize = 2;
@@ -46,7 +46,7 @@ const ROOM_BYTES: std::ops::RangeInclusive<usize> = (64 << 10)..=(4 << 20);
 /// See the module documentation.
 pub(crate) struct Keeper {
     pub(super) exchange: Arc<Exchange>,
-    forwarding: Arc<Shared>,
+    pub(super) forwarding: Arc<Shared>,
     pub(super) outbox: Arc<Outbox>,
     pub(super) groups: Groups<LogFolder>,
     pub(super) turn: Turn,
@@ -55,6 +55,7 @@ pub(crate) struct Keeper {
     start: Instant,
     /// In which account nodes talk to each other.
     pub(super) system_account: u32,
+    pub(super) raft_prefix: String,
     pub(super) folders: Folders,
     pub(super) streams: HashMap<u32, Hosted>,
     pub(super) meta: Meta,
@@ -75,6 +76,8 @@ pub(crate) struct Keeper {
     pub(super) touched: BTreeSet<u32>,
     /// Streams that have an entry for the log.
     pub(super) waiting: BTreeSet<u32>,
+    /// Streams with queued entries.
+    pub(super) backlogged: BTreeSet<u32>,
     /// Entries of streams in memory: they need no log.
     pub(super) unlogged: Vec<(u32, u64, Vec<u8>)>,
     /// Memory of entries that were carried out: new memory costs more than what is written there.
@@ -123,6 +126,7 @@ impl Keeper {
                 .collect(),
             start: Instant::now(),
             system_account: node.system_account,
+            raft_prefix: node.raft_prefix.clone(),
             folders: Folders::new(&node.directory, node.keys.clone()),
             streams: HashMap::new(),
             meta: Meta::default(),
@@ -136,6 +140,7 @@ impl Keeper {
             upkeep_ns: 0,
             touched: BTreeSet::new(),
             waiting: BTreeSet::new(),
+            backlogged: BTreeSet::new(),
             unlogged: Vec::new(),
             rooms: Vec::new(),
             due: BinaryHeap::new(),
@@ -180,6 +185,10 @@ impl Keeper {
         let inbox = self.exchange.take(timeout);
         self.now_ns = wall_ns();
         self.stopping = inbox.stop;
+        if inbox.was_overloaded() {
+            // Publishers can fill the next batch while this one is written.
+            self.forwarding.wake_thread.raise();
+        }
         for messages in inbox.intake {
             self.hear(&messages);
             self.exchange.give_back(messages);
@@ -197,7 +206,10 @@ impl Keeper {
 
     /// How long there is nothing to do unless something arrives.
     fn timeout(&mut self) -> Option<Duration> {
-        if !self.touched.is_empty() || !self.waiting.is_empty() {
+        if !self.touched.is_empty()
+            || !self.waiting.is_empty()
+            || self.backlogged.iter().any(|&group| self.has_room(group))
+        {
             return Some(Duration::ZERO);
         }
         let due = self.next_due().map(|(due, _)| Duration::from_nanos(due.saturating_sub(wall_ns()).max(0) as u64));

@@ -50,6 +50,8 @@ pub struct Node {
     pub number: u32,
     /// The account in which nodes send each other packets.
     pub system_account: u32,
+    /// The subject of Raft packets, without the receiver's node number at its end.
+    pub raft_prefix: String,
     /// Bytes of messages that may wait for being stored, and how many: who publishes more is refused.
     pub waiting_max: (Option<usize>, Option<usize>),
     /// For everything that it writes.

@@ -7,8 +7,8 @@ use crate::run::Run;
 
 use super::exchange::Exchange;
 
-/// Output that waits for another server: beyond this nothing is delivered by consumers.
-const CONGESTED_BYTES: usize = 16 << 20;
+/// With more than this pending on the role link, consumers deliver nothing. Raft traffic queues behind it.
+const CONGESTED_BYTES: usize = 4 << 20;
 
 impl Run {
     /// Streams are kept beside this thread from now on.
@@ -25,12 +25,13 @@ impl Run {
             self.flush_all(Input::passing(&messages));
             exchange.give_back(messages);
         }
-        exchange.set_congested(self.engine.peers_pending() > CONGESTED_BYTES);
+        exchange.set_congested(self.engine.router_pending() > CONGESTED_BYTES);
         let mut spare = exchange.spare();
         if let Some((messages, publishes)) = self.engine.take_intake(&mut spare, exchange.room(), self.now_ns) {
             exchange.hand_in(messages, publishes);
         } else {
             exchange.give_back(spare);
         }
+        self.engine.throttle_streams(&exchange.overloaded());
     }
 }

@@ -13,11 +13,11 @@ use natsfleet_streams::stream::{Effects, What};
 
 use super::events::Outbox;
 use super::keeper::Keeper;
-use super::turns::PACKETS;
 use super::*;
 use crate::forwarder::Shared;
 
 const PATIENCE: Duration = Duration::from_secs(30);
+const PACKETS: &str = "raft.";
 const GROUP: u32 = 4;
 const META: u32 = 0;
 
@@ -92,6 +92,7 @@ impl Cluster {
             sync_interval: Duration::ZERO,
             number,
             system_account: 1,
+            raft_prefix: PACKETS.into(),
             waiting_max: (None, None),
             keys: self.members[number as usize - 1].keys.clone(),
         };

@@ -13,8 +13,8 @@ use super::Event;
 /// What a stream may add to the log before it is written down as a whole, at least; otherwise a multiple of what that takes.
 const CHECKPOINT_BYTES_MIN: u64 = 32 << 20;
 const CHECKPOINT_MULTIPLE: u64 = 4;
-/// Nodes get each other's packets on this subject with their number behind it.
-pub(super) const PACKETS: &str = "$NF.JS.RAFT.";
+/// With more than this uncommitted, a stream's further entries are queued and its publishers throttled.
+const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
 /// A packet up to this size says no more than that a node is there, or what it has: it is sent however much waits.
 const SMALL_PACKET_BYTES: usize = 4 << 10;
 
@@ -46,7 +46,44 @@ impl Keeper {
             *index += 1;
             return self.unlogged.push((group, *index, entry.into_bytes()));
         }
-        let (data, now_ns) = (Arc::new(entry.into_bytes()), self.elapsed_ns());
+        hosted.queued.push_back(entry.into_bytes());
+        self.propose_queued(group);
+    }
+
+    pub(super) fn has_room(&self, group: u32) -> bool {
+        self.groups.buffered_bytes(group) <= UNCOMMITTED_BYTES_MAX || self.groups.role(group) != Some(Role::Leader)
+    }
+
+    /// Proposes a stream's queued entries in order, as far as its group has room.
+    fn propose_queued(&mut self, group: u32) {
+        while self.streams.get(&group).is_some_and(|hosted| !hosted.queued.is_empty()) {
+            if !self.has_room(group) {
+                self.backlogged.insert(group);
+                return;
+            }
+            if let Some(entry) = self.streams.get_mut(&group).and_then(|hosted| hosted.queued.pop_front()) {
+                self.append(group, entry);
+            }
+        }
+    }
+
+    /// Retries the streams with queued entries, and tells the forwarding thread which are left.
+    fn drain_backlog(&mut self) {
+        if self.backlogged.is_empty() {
+            return;
+        }
+        for group in std::mem::take(&mut self.backlogged) {
+            self.propose_queued(group);
+        }
+        let streams = self.backlogged.iter().filter_map(|group| self.streams.get(group));
+        let bytes = streams.flat_map(|hosted| &hosted.queued).map(Vec::len).sum();
+        if self.exchange.set_queued(&self.backlogged, bytes) {
+            self.forwarding.wake_thread.raise();
+        }
+    }
+
+    fn append(&mut self, group: u32, entry: Vec<u8>) {
+        let (data, now_ns) = (Arc::new(entry), self.elapsed_ns());
         let refused = match self.groups.propose(group, Arc::clone(&data), now_ns) {
             Ok(_) => return,
             Err(refused) => refused,
@@ -77,6 +114,7 @@ impl Keeper {
         for group in std::mem::take(&mut self.waiting) {
             self.propose(group);
         }
+        self.drain_backlog();
         self.apply_unlogged();
         self.keep_up();
         let (now_ns, mut turn) = (self.elapsed_ns(), std::mem::take(&mut self.turn));
@@ -140,7 +178,7 @@ impl Keeper {
         let address = Address { account: self.system_account, watch: 0 };
         for (node, packet) in turn.packets.drain(..) {
             if packet.len() <= SMALL_PACKET_BYTES || self.exchange.takes_packets() {
-                self.effects.send(address, format!("{PACKETS}{node}").as_bytes(), b"", b"", &packet);
+                self.effects.send(address, format!("{}{node}", self.raft_prefix).as_bytes(), b"", b"", &packet);
             }
         }
     }
@@ -161,6 +199,7 @@ impl Keeper {
                 hosted.stream.lead(leads, self.now_ns, &mut self.effects);
             }
             if !leads {
+                hosted.queued.clear();
                 let orders = std::mem::take(&mut hosted.orders);
                 self.refuse_orders(orders);
             }

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use super::config::AckPolicy;
 use super::request::{ASK_NS, NEVER};
-use super::sent::Delivered;
 use super::{status, Consumer, Tools};
 use crate::store::Blocks;
 use crate::stream::Address;
@@ -119,8 +118,7 @@ impl Consumer {
                 request.beat_due_ns = now_ns + request.heartbeat_ns;
             }
             if request.ask_due_ns <= now_ns {
-                let number = tools.sent.push(Delivered { consumer, request: request.number, seq: 0 });
-                tools.out.ask(Address { account, watch: group | u64::from(number) }, &request.inbox);
+                tools.out.ask(Address { account, watch: group | u64::from(consumer) }, &request.inbox);
                 request.ask_due_ns = now_ns + ASK_NS;
             }
             true

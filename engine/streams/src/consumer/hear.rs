@@ -245,13 +245,18 @@ impl Consumer {
         self.work.push.beat_due_ns = self.beat_after(now_ns);
     }
 
-    /// Nobody got a message, or would get one: whoever asked for it is gone, and it is the next one's.
+    /// Drops the pull requests whose client has unsubscribed from this inbox.
+    pub(crate) fn inbox_gone(&mut self, inbox: &[u8], now_ns: i64) {
+        let before = self.work.waiting.list.len();
+        self.work.waiting.list.retain(|request| *request.inbox != *inbox);
+        if self.work.waiting.list.len() < before {
+            self.work.active_ns = now_ns;
+        }
+    }
+
+    /// A delivery had no receiver: its pull request is dropped, and the message goes to the next one.
     pub(crate) fn undelivered(&mut self, delivered: Delivered, now_ns: i64) {
         self.work.waiting.list.retain(|request| request.number != delivered.request);
-        if delivered.seq == 0 {
-            self.work.active_ns = now_ns;
-            return;
-        }
         if self.config.is_push() {
             self.work.wake_ns = now_ns + UNHEARD_NS;
         }

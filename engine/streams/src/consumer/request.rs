@@ -10,7 +10,9 @@ use crate::times::duration_text;
 
 /// Not before the end of time.
 pub(super) const NEVER: i64 = i64::MAX;
-/// So often it is asked whether who waits is still there.
+/// A request that has waited this long has the router watch its inbox. Most are served sooner and need no watch.
+const FIRST_ASK_NS: i64 = 20_000_000;
+/// The watch is renewed at this interval, before it expires in the router.
 pub(super) const ASK_NS: i64 = 5_000_000_000;
 
 /// The JSON of a request; what else it says is ignored.
@@ -80,7 +82,7 @@ impl Request {
             expires_ns: after(wanted.expires),
             heartbeat_ns: wanted.idle_heartbeat,
             beat_due_ns: after(wanted.idle_heartbeat),
-            ask_due_ns: after(ASK_NS),
+            ask_due_ns: after(FIRST_ASK_NS),
             group: wanted.group.into(),
             pin: wanted.id.into(),
             min_pending: wanted.min_pending.max(0) as u64,

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 /// Deliveries remembered. Who hears later than so many messages finds out by the acknowledgement that does not come.
 const SENT_MAX: usize = 1 << 16;
 
-/// One delivery, or the question whether a client still waits: then `seq` is 0.
+/// One delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Delivered {
     pub(crate) consumer: u32,

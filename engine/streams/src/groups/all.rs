@@ -401,6 +401,11 @@ impl<F: LogFiles> Groups<F> {
         self.replicas.get(&group).map_or(0, |replica| replica.term)
     }
 
+    /// Bytes of a group's entries that are held in memory: those not yet committed, and a few for slow followers.
+    pub fn buffered_bytes(&self, group: GroupId) -> usize {
+        self.replicas.get(&group).map_or(0, |replica| replica.entries.warm_bytes())
+    }
+
     /// The term of an entry, if it is here.
     pub fn term_of(&self, group: GroupId, index: u64) -> Option<u64> {
         self.replicas.get(&group)?.entries.term(index)

@@ -30,6 +30,10 @@ pub enum What {
     Packet = 7,
     /// A message of the hidden consumer at a stream that this one copies.
     Copy = 8,
+    /// The inbox of a pull request has no interest: the inbox as subject, the consumer's `watch` (u64) as payload.
+    InboxGone = 9,
+    /// A route cannot keep up with the deliveries (payload 1), or has caught up (0).
+    Pause = 10,
 }
 
 impl What {
@@ -45,6 +49,8 @@ impl What {
             Self::Interest,
             Self::Packet,
             Self::Copy,
+            Self::InboxGone,
+            Self::Pause,
         ];
         all.get((tag & 15) as usize).copied()
     }
@@ -114,6 +120,14 @@ impl<B: Blocks> Stream<B> {
                     self.consumers.wake(delivered.consumer);
                 }
             }
+            What::InboxGone if leads => {
+                let number = Reader(heard.payload).u64().unwrap_or(0) as u32;
+                if let Some(consumer) = self.consumers.get_mut(number) {
+                    consumer.inbox_gone(heard.subject, now_ns);
+                    self.consumers.wake(number);
+                }
+            }
+            What::Pause => self.paused = heard.payload == [1],
             What::Interest => {
                 let mut rest = Reader(heard.payload);
                 let (Some(watch), Some(wanted)) = (rest.u64(), rest.u8()) else { return };
@@ -140,7 +154,7 @@ impl<B: Blocks> Stream<B> {
     /// Delivers what can be delivered: once per loop, after everything was heard and applied. Each consumer sends a bounded
     /// number of bytes; [`Stream::next_due_ns`] says when there is more. A caller whose receivers cannot keep up waits.
     pub fn deliver(&mut self, now_ns: i64, out: &mut Effects) {
-        if self.leads && !self.rests {
+        if self.leads && !self.rests && !self.paused {
             let (consumers, mut tools) = self.tools(now_ns, out);
             consumers.deliver(&mut tools);
         }
@@ -168,7 +182,7 @@ impl<B: Blocks> Stream<B> {
         if !self.leads {
             return None;
         }
-        if self.consumers.is_busy() && !self.rests {
+        if self.consumers.is_busy() && !self.rests && !self.paused {
             return Some(i64::MIN);
         }
         let expiry = self.expiry_due_ns().unwrap_or(i64::MAX);

@@ -138,6 +138,8 @@ pub struct Stream<B: Blocks> {
     leads: bool,
     /// Another member is about to lead: nothing is delivered.
     rests: bool,
+    /// The router has paused its deliveries until a route catches up.
+    paused: bool,
     /// When time itself was last put into the log.
     time_proposed_ns: i64,
     /// When blocks that the disk refuses were last tried again.

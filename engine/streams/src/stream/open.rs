@@ -51,6 +51,7 @@ impl<B: Blocks> Stream<B> {
             marks: [(0, 0); 2],
             leads: false,
             rests: false,
+            paused: false,
             time_proposed_ns: 0,
             tried_ns: 0,
             sent: Sent::default(),

@@ -21,7 +21,6 @@ ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
 class ClusterOptions:
     """The `cluster` block. `port` 0 means that there is no cluster; `auth_timeout_ns` of None is the default.
 
-    `hidden`: the node made it for its own routers; neither clients nor views are told of it.
     `pool_size` is how many connections there are to each other server, beside one for each of the `accounts`; negative is a
     single one for everything. With `connect_backoff` configured routes are dialled again after twice as long each time. What
     is 0 of pings and of the write deadline is as at the top level; `write_timeout` says whether a route that is late is
@@ -45,7 +44,6 @@ class ClusterOptions:
     write_timeout: str = "default"
     pool_size: int = 3
     accounts: tuple[str, ...] = ()
-    hidden: bool = False
     compression: CompressionOptions = CompressionOptions(mode="accept")
     tls: TlsOptions | None = None
     permissions: Permissions | None = None

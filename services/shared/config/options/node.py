@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.units import SECOND
-from services.shared.records.record import record
+from services.shared.records.record import field, record
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
@@ -42,16 +42,47 @@ class LogOptions:
 
 
 @record
+class LinkAddress:
+    """A Unix socket at `path` (abstract if that starts with `@`), or else a TCP address."""
+
+    path: str = ""
+    host: str = ""
+    port: int = 0
+
+    def __str__(self) -> str:
+        return f"unix:{self.path}" if self.path else f"{self.host}:{self.port}"
+
+
+@record
+class RoleLinkOptions:
+    """How separately started roles reach the router. It listens on `listen` if that is set, otherwise on `address`."""
+
+    address: LinkAddress | None = None
+    listen: LinkAddress | None = None
+    token: str = field(default="", repr=False)
+
+
+@record
+class DomainOptions:
+    """The JetStream domain settings that also apply while JetStream is disabled."""
+
+    name: str = ""
+    extension_hint: str = ""
+    """`will_extend`, `no_extend` or empty."""
+
+
+@record
 class FleetOptions:
     """natsfleet's own block, `fleet { ... }`."""
 
     routers: int = 1
-    """Router processes of the node, which take clients at the same address and are members of one cluster."""
+    """Router processes of the node, which take clients at the same address."""
     pending_bytes_max: int = 0
     """Bound on all outbound buffers together; 0 picks a quarter of the machine's memory."""
     engine_threads: int = 0
     """Threads of a router's engine; 0 picks two, or one on a machine with one processor."""
     data_dir: str = ""
+    role_link: RoleLinkOptions = RoleLinkOptions()
 
 
 @record
@@ -115,6 +146,11 @@ class Options:
     leafnodes: LeafnodesOptions | None = None
     gateway: GatewayOptions | None = None
     jetstream: JetStreamOptions | None = None
+    jetstream_disabled: bool = False
+    """The configuration or a flag turns JetStream off, as opposed to not mentioning it."""
+    js_domain: DomainOptions = DomainOptions()
+    default_js_domain: Mapping[str, str] = MappingProxyType({})
+    """By account: the domain that its JetStream requests go to. An empty one lets them cross leafnodes as they are."""
 
     fleet: FleetOptions = FleetOptions()
 

@@ -7,7 +7,7 @@ connections (`upkeep_loop`). What comes of a connection that is up is the caller
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 import trio
@@ -80,7 +80,8 @@ class Dialling:
         self._learning: set[str] = set()
         self._kept: dict[str, trio.CancelScope] = {}
         self.reached: dict[str, str] = {}
-        """The server behind each configured route, by its URL, once it was found."""
+        """The server behind each configured route, by its URL, once it was found; empty for this server itself."""
+        self.on_reached: Callable[[], None] = lambda: None
         self._untried = set(options.routes)
         self.tried = trio.Event()
         """Every configured route was dialled once, or there is none."""
@@ -119,11 +120,14 @@ class Dialling:
                 self.tried.set()
             if isinstance(outcome, Failed) and outcome.rejection.self_route:
                 self._log.debug(f'Detected route to self, ignoring "{url.address}"')
+                self.reached[text] = ""
+                self.on_reached()
                 return
             server_id = _reached(outcome)
             if server_id:
                 attempt, connected = 0, True
                 self.reached[text] = server_id
+                self.on_reached()
                 await self._complete(server_id, way, ours=isinstance(outcome, Joined))
             else:
                 self._report(outcome, attempt, connected=connected)

@@ -16,8 +16,7 @@ ORIGINS: Final = {"lnoc": True, "lnocu": True, "ln": True}
 class Member:
     """What we say of ourselves to other servers. `host` and `port` are where we can be dialled.
 
-    `node_id` and `node_name` are those of the server that we are a part of, where we are no node by ourselves.
-    `keeps_streams`: we are one of those that keep this cluster's streams.
+    `keeps_streams`: JetStream is enabled.
     """
 
     server_id: str
@@ -40,8 +39,6 @@ class Member:
     tls: bool = False
     permissions: Permissions = Permissions()
     gateway_url: str = ""
-    node_id: str = ""
-    node_name: str = ""
     keeps_streams: bool = False
 
 
@@ -67,8 +64,7 @@ def info_members(member: Member, *, lame_duck: bool) -> dict[str, Any]:
         "ws_connect_urls": member.ws_connect_urls if urls else (),
         "ldm": lame_duck,
         "gateway_url": member.gateway_url,
-        "node_id": member.node_id,
-        "node_name": member.node_name,
+        "throttles": True,
         "keeps_streams": member.keeps_streams,
         "import": shown_subjects(member.permissions.publish),
         "export": shown_subjects(member.permissions.subscribe),

@@ -15,7 +15,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.route_urls import parse_route_url
 from services.shared.engine.forwarding import Forwarding
-from services.shared.engine.handover import ConnectionKind, Handover, Watch
+from services.shared.engine.handover import Handover, Watch
 from services.shared.engine.layers import Layers
 from services.shared.engine.rules import compile_permit
 from services.shared.member.accounts import AccountNumbers
@@ -24,7 +24,6 @@ from services.shared.member.engine_limits import peer_watch
 from services.shared.member.routes.handshake_loop import RouteLayers
 from services.shared.member.routes.peer import Peer
 from services.shared.member.routes.pool import Place, Pooling
-from services.shared.member.routes.route_info import RouteInfo
 from services.shared.member.vouching import Vouching
 from services.shared.records.record import replace
 from services.shared.wire.close_reasons import CloseReason
@@ -98,17 +97,12 @@ def route_watch(cluster: ClusterOptions) -> Watch:
 
 
 class EngineCarrier:
-    """Routes that are up belong to the engine.
-
-    What goes to other processes of the node `node_id` is not counted there. `keeper_id` is the one that keeps its streams.
-    """
+    """Routes that are up belong to the engine."""
 
     __slots__ = (
         "_engine",
         "_gateways",
         "_headers",
-        "_keeper_id",
-        "_node_id",
         "_numbers",
         "_payload_max",
         "_permissions",
@@ -117,14 +111,9 @@ class EngineCarrier:
         "_watch",
     )
 
-    def __init__(
-        self, engine: Forwarding, numbers: AccountNumbers, options: Options, cluster: ClusterOptions, *,
-        node_id: str = "", keeper_id: str = "",
-    ) -> None:  # fmt: skip
+    def __init__(self, engine: Forwarding, numbers: AccountNumbers, options: Options, cluster: ClusterOptions) -> None:
         self._engine = engine
-        self._node_id = node_id
         self._numbers = numbers
-        self._keeper_id = keeper_id
         self._gateways = options.gateway is not None
         self._headers = not options.no_header_support
         self._take(options, cluster)
@@ -170,18 +159,14 @@ class EngineCarrier:
             about=b"",
             system=False,
             connect_within_ns=None,
-            kind=self._kind(peer.info),
+            kind="route",
             watch=self._watch,
             origins=peer.info.origins,
             peer_hash=self._hash(peer.info.server_id),
-            within_node=bool(self._node_id) and peer.info.node_id == self._node_id,
+            jetstream=peer.info.keeps_streams,
+            natsfleet=peer.info.throttles,
         )
         self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls, s2=layers.s2)
-
-    def _kind(self, info: RouteInfo) -> ConnectionKind:
-        if self._keeper_id and info.server_id == self._keeper_id:
-            return "keeper"
-        return "keeper_elsewhere" if info.keeps_streams else "route"
 
     def _hash(self, server_id: str) -> bytes:
         """By what reply subjects from other clusters name a server."""

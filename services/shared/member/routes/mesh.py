@@ -24,6 +24,7 @@ from services.shared.member.routes.route_info import (
 )
 from services.shared.records.record import replace
 from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from services.shared.wire.quote import quote
 
 RESERVED_NAME: Final = "_"
@@ -83,6 +84,11 @@ class Mesh:
     def places(self, server_id: str) -> tuple[Place, ...]:
         """The places of the connections to a server that are up."""
         return tuple(self._places.get(server_id, ()))
+
+    def is_complete(self, server_id: str) -> bool:
+        """Whether every pooled connection to a server is up."""
+        slots = sum(not place.account for place in self.places(server_id))
+        return slots > 0 and slots >= self._pooling.size_with(self._infos[server_id])
 
     def missing(self, server_id: str) -> list[Place]:
         """What is to be dialled now of the connections to a server that is there."""
@@ -154,6 +160,12 @@ class Mesh:
             return Rejection(reason=CloseReason.PROTOCOL_VIOLATION)
         if info.server_id == self._member.server_id:
             return Rejection(reason=CloseReason.DUPLICATE_ROUTE, self_route=True)
+        if info.is_legacy_jetstream:
+            text = (
+                f"JetStream cluster protocol mismatch: {quote(info.server_name)} speaks version 1, "
+                f"{quote(self._member.server_name)} version {CLUSTER_PROTOCOL}. Upgrade all nodes and restart them together"
+            )
+            return Rejection(reason=CloseReason.PROTOCOL_VIOLATION, text=text)
         if not solicited and info.server_name == self._member.server_name:
             return Rejection(reason=CloseReason.DUPLICATE_SERVER_NAME)
         rejection = self._pooling.judge(info, solicited=solicited)

@@ -69,6 +69,8 @@ class MeshLoops:
     ) -> None:  # fmt: skip
         self.mesh = mesh
         self.gateways: Gateways | None = None
+        self.on_routes: Callable[[], None] = lambda: None
+        """Called when a route has come up or ended."""
         self._options = options
         self._carrier = carrier
         self._layers = layers
@@ -132,6 +134,7 @@ class MeshLoops:
         self._log.info(f"{prefix} - Router connection closed: {reason.text} - Remote: {_name(peer)}")
         self._upkeep.changed()
         self._changed()
+        self.on_routes()
         return True
 
     def prefix(self, cid: int) -> str:
@@ -257,6 +260,7 @@ class MeshLoops:
         self._tell_gateways(joined.info.server_id)
         self._carry_out(actions)
         self._upkeep.changed()
+        self.on_routes()
         return joined
 
     def _carry_out(self, actions: list[Action]) -> None:

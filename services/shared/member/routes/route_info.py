@@ -32,7 +32,8 @@ class RouteInfo:
 
     `hears_news`: it understands another INFO while it is connected.
     `origins`: it understands lines on behalf of leaf nodes, also when interest ends, also of those without a cluster.
-    `node_id` and `node_name` are those of the server that it is a part of, to whoever looks at the cluster; empty of most.
+    `throttles`: it slows its publishers down when a stream asks for that; only natsfleet does.
+    `is_legacy_jetstream`: it is a jetstream_node of cluster protocol 1, which joined the mesh as a server of its own.
     `keeps_streams`: it is one of those that keep this cluster's streams; nats-server calls that `jetstream`.
     """
 
@@ -58,8 +59,8 @@ class RouteInfo:
     account_request: str = ""
     gossip_mode: int = GOSSIP_DEFAULT
     hears_news: bool = True
-    node_id: str = ""
-    node_name: str = ""
+    throttles: bool = False
+    is_legacy_jetstream: bool = False
     keeps_streams: bool = False
     members: Mapping[str, Any]
 
@@ -105,8 +106,8 @@ def parse_info(text: bytes) -> RouteInfo:
         account_request=read.text("route_acc_add_reqid"),
         gossip_mode=read.number("gossip_mode"),
         hears_news=read.number("proto") >= SERVER_PROTOCOL,
-        node_id=read.text("node_id"),
-        node_name=read.text("node_name"),
+        throttles=read.flag("throttles"),
+        is_legacy_jetstream=bool(read.text("node_id")),
         keeps_streams=read.flag("keeps_streams") or read.flag("jetstream"),
         members=members,
     )

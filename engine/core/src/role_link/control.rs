@@ -1,0 +1,115 @@
+//! `CTL` lines: what a role link adds to the route protocol.
+//!
+//! The upper half of an `id` is the Raft group of a stream; the router treats the lower half as opaque.
+
+/// A subject in an account, with the queue group that must be subscribed to it, if any.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Address<'a> {
+    pub account: &'a [u8],
+    pub subject: &'a [u8],
+    pub queue: Option<&'a [u8]>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Control<'a> {
+    /// To the router: the next consumer delivery has this id, and the following ones count up from it.
+    Sequence { id: u64 },
+    /// To the router: report literal interest in a deliver subject, now and whenever it changes.
+    Watch { id: u64, address: Address<'a> },
+    /// To the router: end that watch.
+    Unwatch { id: u64 },
+    /// To the router: report if the inbox of a waiting pull request loses its interest within the next seconds.
+    Probe { id: u64, address: Address<'a> },
+    /// To the router: stop advertising a subscription, but still pass on what other servers have already sent.
+    Drain { address: Address<'a> },
+    /// From the router: the delivery had no receiver.
+    Undelivered { id: u64 },
+    /// From the router: the state of a watch.
+    Interest { id: u64, interested: bool },
+    /// From the router: a probed inbox has no interest.
+    Gone { id: u64, subject: &'a [u8] },
+    /// From the router: a route cannot keep up with this stream's deliveries, or has caught up.
+    Pause { group: u32, paused: bool },
+}
+
+fn number(word: &[u8]) -> Option<u64> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
+fn address<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> Option<Address<'a>> {
+    Some(Address { account: words.next()?, subject: words.next()?, queue: words.next() })
+}
+
+impl<'a> Control<'a> {
+    /// Parses what follows `CTL `.
+    pub fn parse(line: &'a [u8]) -> Option<Self> {
+        let mut words = line.split(|&byte| byte == b' ');
+        let (verb, id) = (words.next()?, number(words.next()?)?);
+        Some(match verb {
+            b"SEQ" => Self::Sequence { id },
+            b"WATCH" => Self::Watch { id, address: address(words)? },
+            b"UNWATCH" => Self::Unwatch { id },
+            b"PROBE" => Self::Probe { id, address: address(words)? },
+            b"DRAIN" => Self::Drain { address: address(words)? },
+            b"UNDELIVERED" => Self::Undelivered { id },
+            b"INTEREST" | b"NOINTEREST" => Self::Interest { id, interested: verb == b"INTEREST" },
+            b"GONE" => Self::Gone { id, subject: words.next()? },
+            b"PAUSE" | b"RESUME" => Self::Pause { group: id.try_into().ok()?, paused: verb == b"PAUSE" },
+            _ => return None,
+        })
+    }
+
+    /// The whole protocol line.
+    pub fn line(self) -> Vec<u8> {
+        let words = |address: Address<'a>| [Some(address.account), Some(address.subject), address.queue];
+        let (verb, id, arguments) = match self {
+            Self::Sequence { id } => ("SEQ", id, [None; 3]),
+            Self::Watch { id, address } => ("WATCH", id, words(address)),
+            Self::Unwatch { id } => ("UNWATCH", id, [None; 3]),
+            Self::Probe { id, address } => ("PROBE", id, words(address)),
+            Self::Drain { address } => ("DRAIN", 0, words(address)),
+            Self::Undelivered { id } => ("UNDELIVERED", id, [None; 3]),
+            Self::Interest { id, interested } => (if interested { "INTEREST" } else { "NOINTEREST" }, id, [None; 3]),
+            Self::Gone { id, subject } => ("GONE", id, [Some(subject), None, None]),
+            Self::Pause { group, paused } => (if paused { "PAUSE" } else { "RESUME" }, group.into(), [None; 3]),
+        };
+        let mut line = format!("CTL {verb} {id}").into_bytes();
+        for argument in arguments.into_iter().flatten() {
+            line.push(b' ');
+            line.extend_from_slice(argument);
+        }
+        line.extend_from_slice(b"\r\n");
+        line
+    }
+}
+
+/// The Raft group that an id belongs to.
+pub(super) fn group_of(id: u64) -> u32 {
+    (id >> 32) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_line_parses_back() {
+        let address = Address { account: b"A", subject: b"a.b", queue: None };
+        for control in [
+            Control::Sequence { id: u64::MAX },
+            Control::Watch { id: 1, address: Address { queue: Some(b"q"), ..address } },
+            Control::Unwatch { id: 2 },
+            Control::Probe { id: 3, address },
+            Control::Drain { address },
+            Control::Undelivered { id: 4 },
+            Control::Interest { id: 5, interested: true },
+            Control::Interest { id: 5, interested: false },
+            Control::Gone { id: 6, subject: b"inbox" },
+            Control::Pause { group: 7, paused: true },
+            Control::Pause { group: 7, paused: false },
+        ] {
+            let line = control.line();
+            assert_eq!(Control::parse(&line[4..line.len() - 2]), Some(control));
+        }
+    }
+}

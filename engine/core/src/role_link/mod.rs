@@ -1,0 +1,14 @@
+//! The role link between a node's router and its jetstream_node (ADR-0019).
+//!
+//! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
+//! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.
+
+mod control;
+mod jetstream_side;
+mod router_side;
+mod watches;
+
+pub(crate) use jetstream_side::RouterLink;
+pub use jetstream_side::CONTROL_PLANE_WATCH;
+pub(crate) use router_side::{JetStreamLink, LINK_BACKLOG_BYTES, ROUTE_BACKLOG_BYTES};
+pub use router_side::{Throttled, THROTTLED_READ_BYTES};

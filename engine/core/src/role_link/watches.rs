@@ -1,0 +1,138 @@
+//! The subjects whose interest the router reports to the jetstream_node, indexed so that a SUB or UNSUB only touches the
+//! watches it can affect.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Bound;
+
+use crate::subject;
+
+/// Identifies a watch.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Key {
+    /// A deliver subject, watched until it is unwatched.
+    Deliver(u64),
+    /// The inbox of a pull request, watched until it is gone or the probe expires.
+    Inbox(u64, Box<[u8]>),
+}
+
+/// Where a watched subject leads after mappings and service-import replies.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Destination {
+    pub account: u32,
+    pub subject: Box<[u8]>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Watch {
+    pub account: Box<[u8]>,
+    pub subject: Box<[u8]>,
+    pub queue: Option<Box<[u8]>>,
+    /// `None` while the account is unknown, or if the subject leads nowhere.
+    pub destination: Option<Destination>,
+    /// The result of the last check; `None` before the first.
+    pub interested: Option<bool>,
+    /// Only probes expire.
+    pub expires_ns: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    by_key: BTreeMap<Key, Watch>,
+    by_destination: HashMap<u32, BTreeMap<Box<[u8]>, BTreeSet<Key>>>,
+    /// Probes in order of expiry. A renewed probe leaves a stale entry behind.
+    expiry: VecDeque<(u64, Key)>,
+    /// Watches to check again.
+    dirty: BTreeSet<Key>,
+}
+
+impl Watches {
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.by_key.is_empty()
+    }
+
+    pub fn get(&self, key: &Key) -> Option<&Watch> {
+        self.by_key.get(key)
+    }
+
+    /// Adds or replaces a watch. It has no destination until its first check.
+    pub fn insert(&mut self, key: Key, watch: Watch) {
+        self.remove(&key);
+        self.expiry.extend(watch.expires_ns.map(|due| (due, key.clone())));
+        self.dirty.insert(key.clone());
+        self.by_key.insert(key, watch);
+    }
+
+    pub fn remove(&mut self, key: &Key) -> Option<Watch> {
+        let watch = self.by_key.remove(key)?;
+        self.unindex(key, watch.destination.as_ref());
+        Some(watch)
+    }
+
+    /// Records the result of a check.
+    pub fn checked(&mut self, key: &Key, destination: Option<Destination>, interested: bool) {
+        let Some(watch) = self.by_key.get_mut(key) else { return };
+        watch.interested = Some(interested);
+        if watch.destination == destination {
+            return;
+        }
+        let before = std::mem::replace(&mut watch.destination, destination.clone());
+        self.unindex(key, before.as_ref());
+        if let Some(Destination { account, subject }) = destination {
+            self.by_destination.entry(account).or_default().entry(subject).or_default().insert(key.clone());
+        }
+    }
+
+    fn unindex(&mut self, key: &Key, destination: Option<&Destination>) {
+        let Some(Destination { account, subject }) = destination else { return };
+        let Some(subjects) = self.by_destination.get_mut(account) else { return };
+        if subjects.get_mut(subject).is_some_and(|keys| keys.remove(key) && keys.is_empty()) {
+            subjects.remove(subject);
+        }
+    }
+
+    /// A subscription to `pattern` came or went.
+    pub fn interest_changed(&mut self, account: u32, pattern: &[u8]) {
+        let Some(subjects) = self.by_destination.get(&account) else { return };
+        if !subject::has_wildcard(pattern) {
+            return self.dirty.extend(subjects.get(pattern).into_iter().flatten().cloned());
+        }
+        let prefix = pattern.split(|&byte| byte == b'*' || byte == b'>').next().unwrap_or(&[]);
+        let candidates = subjects.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        for (watched, keys) in candidates.take_while(|(watched, _)| watched.starts_with(prefix)) {
+            if subject::matches(pattern, watched) {
+                self.dirty.extend(keys.iter().cloned());
+            }
+        }
+    }
+
+    /// Accounts, mappings or imports changed.
+    pub fn rules_changed(&mut self) {
+        if self.dirty.len() < self.by_key.len() {
+            self.dirty.extend(self.by_key.keys().cloned());
+        }
+    }
+
+    #[inline]
+    pub fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    pub fn pop_dirty(&mut self) -> Option<Key> {
+        self.dirty.pop_first()
+    }
+
+    pub fn next_due_ns(&self) -> Option<u64> {
+        self.expiry.front().map(|(due, _)| *due)
+    }
+
+    /// Removes the probes that have expired.
+    pub fn expire(&mut self, now_ns: u64) {
+        while self.next_due_ns().is_some_and(|due| due <= now_ns) {
+            let Some((due, key)) = self.expiry.pop_front() else { return };
+            if self.get(&key).is_some_and(|watch| watch.expires_ns == Some(due)) {
+                self.remove(&key);
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+"""Wires a router to the other roles of its node. Each part is loaded only in a node that has that role."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from services.router.inspection_loop import Inspection
+from services.router.role_links.links_loop import RoleLinks
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import Forwarding
+from services.shared.member.cluster_face import Face
+from services.shared.runtime.control import ControlChannel
+from services.shared.runtime.role_plan import RolePlan
+from services.shared.telemetry.log import Logger
+
+if TYPE_CHECKING:
+    from services.router.leafs.shared_domain import SharedDomain
+    from services.router.role_links.jetstream_link import JetStreamLink
+    from services.router.role_links.siblings_loop import Siblings
+    from services.shared.member.account_relay import AccountRelay
+    from services.shared.member.routes.mesh_loop import MeshLoops
+
+
+class OtherRoles:
+    """What a router tells the other roles. `account` is the number of the system account."""
+
+    def __init__(
+        self, plan: RolePlan, channel: ControlChannel | None, engine: Forwarding, *, account: int, log: Logger
+    ) -> None:
+        self._plan = plan
+        self._engine = engine
+        self._log = log
+        self._routes = _routes(plan.options)
+        self._cluster: MeshLoops | None = None
+        self._domain: SharedDomain | None = None
+        self._defers_to_hub = False
+        self._jetstream: JetStreamLink | None = None
+        self._siblings: Siblings | None = None
+        self.links = RoleLinks(plan, engine, account=account, log=log)
+        self.resolver: AccountRelay | None = None
+        """Set if the resolver is started separately."""
+        if plan.options.jetstream is not None and plan.router_number == 1:
+            from services.router.role_links.jetstream_link import JetStreamLink
+
+            self._jetstream = JetStreamLink(engine, routes=self._routes, on_deferral=self._defer)
+            self.links.handlers["jetstream"] = self._jetstream
+        if plan.is_separate and plan.options.operators.finds_accounts and channel is not None:
+            from services.shared.member.account_relay import AccountRelay
+
+            self.resolver = AccountRelay(plan, channel, engine, account=account)
+
+    def join_siblings(self, nursery: trio.Nursery, inspection: Inspection, on_cluster: Callable[[Face], None]) -> None:
+        """Shares monitoring and the view of the cluster with the node's other routers."""
+        from services.router.role_links.siblings_loop import Siblings
+
+        self._siblings = Siblings(self._engine, report=inspection.report, on_cluster=on_cluster, log=self._log)
+        self.links.handlers["sibling"] = self._siblings
+        inspection.include(self._siblings)
+        if self._plan.router_number == 1:
+            nursery.start_soon(self._siblings.poll, name="siblings")
+
+    def watch_routes(self, cluster: MeshLoops) -> None:
+        """Reports routes to the jetstream_node from now on."""
+        self._cluster = cluster
+        cluster.on_routes = cluster.dialling.on_reached = self._routes_changed
+
+    def _routes_changed(self) -> None:
+        if self._jetstream is not None and (cluster := self._cluster) is not None:
+            self._jetstream.follow_routes(cluster.mesh, configured=self._routes, reached=cluster.dialling.reached)
+
+    def watch_hubs(self, domain: SharedDomain) -> None:
+        """Lets the jetstream_node decide whether API requests go to a hub that offers its streams."""
+        if self._jetstream is not None:
+            self._domain = domain
+            domain.on_offer = self._jetstream.extend_hub
+            domain.defer(self._defers_to_hub)
+
+    def _defer(self, defers: bool) -> None:
+        self._defers_to_hub = defers
+        if self._domain is not None:
+            self._domain.defer(defers)
+
+    def cluster_changed(self, face: Face) -> None:
+        """What clients should know of the cluster has changed."""
+        if self._siblings is not None and self._plan.router_number == 1:
+            self._siblings.announce(face)
+
+    def enter_lame_duck(self) -> None:
+        """The router is moving its clients away."""
+        if self._jetstream is not None:
+            self._jetstream.enter_lame_duck()
+
+    def reloaded(self, options: Options, *, file_read_ns: int | None) -> None:
+        """Other options are in force. `file_read_ns` is None if only accounts have changed."""
+        self._routes = _routes(options)
+        self._routes_changed()
+        if self.resolver is not None:
+            self.resolver.options = options
+        if self._jetstream is not None and file_read_ns is not None:
+            self._jetstream.reloaded(file_read_ns)
+
+
+def _routes(options: Options) -> tuple[str, ...]:
+    return options.cluster.routes if options.cluster is not None else ()

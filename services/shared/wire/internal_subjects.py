@@ -1,0 +1,58 @@
+"""Every subject that roles use among themselves. All are in the system account.
+
+The engine enforces the two prefixes (`engine/core/src/reserved.rs`): clients can neither publish nor receive on them, they
+never cross a leafnode or gateway connection, and cluster permissions do not apply to them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final
+
+CLUSTER_PREFIX: Final = "$NF."
+NODE_PREFIX: Final = "$NF.NODE."
+"""Subjects with this prefix do not cross routes either."""
+
+CLUSTER_PROTOCOL: Final = 2
+"""The format version of the traffic between jetstream_nodes."""
+
+HELLO: Final = f"{CLUSTER_PREFIX}HELLO"
+"""Heartbeats of jetstream_nodes. The subject has no version, so that nodes can report a mismatch."""
+
+JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
+"""The jetstream_node's figures for `varz` and `STATSZ`."""
+
+# Between a separately started resolver and the roles that need accounts.
+RESOLVER_UP: Final = f"{NODE_PREFIX}RESOLVER.UP"
+ACCOUNTS_SYNC: Final = f"{NODE_PREFIX}RESOLVER.SYNC"
+ACCOUNT_LOOKUP: Final = f"{NODE_PREFIX}RESOLVER.LOOKUP"
+ACCOUNT_LOOKUP_DONE: Final = f"{NODE_PREFIX}RESOLVER.DONE"
+ACCOUNTS_ACK: Final = f"{NODE_PREFIX}RESOLVER.ACK"
+
+
+def account_updates(role: str) -> str:
+    """Where a role receives account JWTs from a separately started resolver."""
+    return f"{NODE_PREFIX}ACCOUNTS.{role}"
+
+
+class ClusterSubjects:
+    """The subjects of one JetStream cluster. Each carries the protocol version and an id made of cluster name and domain."""
+
+    def __init__(self, *, cluster: str, domain: str) -> None:
+        cluster_id = hashlib.sha256(f"{cluster} {domain}".encode()).hexdigest()[:12]
+        prefix = f"{CLUSTER_PREFIX}{CLUSTER_PROTOCOL}.{cluster_id}"
+        self.raft_prefix = f"{prefix}.RAFT."
+        """Raft packets; the receiver's node number follows."""
+        self.rpc = f"{prefix}.RPC"
+        """Requests to the leader of a group."""
+        self.handoff = f"{prefix}.HANDOFF"
+        """API requests that a former leader passes to its successor."""
+        self._inbox = f"{prefix}.INBOX."
+
+    def raft(self, node: int) -> str:
+        """Where a node receives Raft packets."""
+        return f"{self.raft_prefix}{node}"
+
+    def inbox_prefix(self, node: int) -> str:
+        """The prefix of the reply subjects of a node's RPCs."""
+        return f"{self._inbox}{node}."
