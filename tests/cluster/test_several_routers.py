@@ -1,4 +1,4 @@
-"""Several routers in one node: one server to its clients, members of one cluster to each other."""
+"""Several routers in one node: one server to clients, to other servers and to monitoring."""
 
 from __future__ import annotations
 
@@ -7,12 +7,14 @@ import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import permutations
-from pathlib import Path
 
 import pytest
 import trio
 
+from services.router.foundation import CIDS_PER_ROUTER
 from tests.kit.clusters import client_of, cluster_config, until_heard
+from tests.kit.eventually import eventually
+from tests.kit.monitoring import get
 from tests.kit.rawclient import RawClient
 from tests.kit.servers import Server, ServerFailed, ServerKind, running_server, start_server
 
@@ -22,50 +24,59 @@ ARRIVAL_S = 15.0
 
 
 @asynccontextmanager
-async def client_of_each(server: Server, *, routers: int = ROUTERS) -> AsyncIterator[dict[str, RawClient]]:
-    """A client of every router, by the router's name: the kernel decides whose it gets, so some more are made."""
+async def client_of_each(server: Server, *, routers: int = ROUTERS) -> AsyncIterator[dict[int, RawClient]]:
+    """A client of every router, by the router's number: the kernel decides whose it gets, so some more are made."""
     async with AsyncExitStack() as stack:
-        found: dict[str, RawClient] = {}
+        found: dict[int, RawClient] = {}
         with trio.fail_after(ARRIVAL_S):
             while len(found) < routers:
                 client = await stack.enter_async_context(client_of(server))
-                found.setdefault(client.info["server_name"], client)
+                found.setdefault(client.info["client_id"] // CIDS_PER_ROUTER + 1, client)
         yield found
-
-
-def router_pid(server: Server, name: str) -> int:
-    """The process of a router, by what `ps` shows of it."""
-    for pid in server.descendants():
-        if Path(f"/proc/{pid}/comm").read_text().strip() == name:
-            return pid
-    raise AssertionError(f"no process is called {name}")
 
 
 async def test_clients_of_all_routers_hear_each_other() -> None:
     async with running_server(ServerKind.OURS, config=SEVERAL) as server, client_of_each(server) as clients:
-        assert set(clients) == {"big", "big-2", "big-3"}
+        assert set(clients) == {1, 2, 3}
         for speaker, listener in permutations(clients.values(), 2):
             await until_heard(speaker, listener, "news")
 
 
 async def test_clients_see_one_plain_server() -> None:
     async with running_server(ServerKind.OURS, config=SEVERAL) as server, client_of_each(server) as clients:
-        await until_heard(clients["big"], clients["big-3"], "joined")
+        await until_heard(clients[1], clients[3], "joined")
         for client in clients.values():
             assert not {"cluster", "connect_urls"} & set(client.info)
             assert client.info["port"] == server.client_port
+            assert (client.info["server_name"], client.info["server_id"]) == ("big", clients[1].info["server_id"])
+
+
+async def test_monitoring_covers_the_clients_of_all_routers() -> None:
+    async with (
+        running_server(ServerKind.OURS, config=SEVERAL, monitoring=True) as server,
+        client_of_each(server) as clients,
+    ):
+        for number in (2, 3):
+            await until_heard(clients[1], clients[number], "joined")
+        listed = {each["cid"] for each in (await get(server, "/connz")).json()["connections"]}
+        assert listed >= {client.info["client_id"] for client in clients.values()}
+
+        async def are_counted():
+            return (await get(server, "/varz")).json()["connections"] == len(listed)
+
+        await eventually(are_counted)
 
 
 async def test_a_killed_router_takes_only_its_own_clients_along() -> None:
     async with running_server(ServerKind.OURS, config=SEVERAL) as server, client_of_each(server) as clients:
-        first, second, third = (clients[name] for name in ("big", "big-2", "big-3"))
+        first, second, third = (clients[number] for number in (1, 2, 3))
         await until_heard(first, third, "before")
-        os.kill(router_pid(server, "nf-router-2"), signal.SIGKILL)
+        os.kill(server.role_pid("nf-router-2"), signal.SIGKILL)
         await second.expect_closed()
         await until_heard(first, third, "meanwhile")
         async with client_of_each(server) as again:
-            await until_heard(again["big-2"], third, "after")
-            await until_heard(first, again["big-2"], "after")
+            await until_heard(again[2], third, "after")
+            await until_heard(first, again[2], "after")
 
 
 async def test_all_routers_are_members_of_the_configured_cluster() -> None:
@@ -81,22 +92,25 @@ async def test_all_routers_are_members_of_the_configured_cluster() -> None:
             await until_heard(outside, client, "outward")
 
 
-async def test_a_real_server_sees_every_router_as_a_server() -> None:
+async def test_a_real_server_sees_all_routers_as_one_server() -> None:
     async with (
         running_server(ServerKind.OURS, config=SEVERAL + cluster_config()) as server,
-        running_server(ServerKind.REAL, config=cluster_config(routes=(server.port("cluster"),))) as other,
+        running_server(
+            ServerKind.REAL, config=cluster_config(routes=(server.port("cluster"),)), monitoring=True
+        ) as other,
         client_of(other) as outside,
         client_of_each(server) as clients,
     ):
         for client in clients.values():
             await until_heard(client, outside, "inward")
             await until_heard(outside, client, "outward")
+        assert {route["remote_name"] for route in (await get(other, "/routez")).json()["routes"]} == {"big"}
 
 
 async def test_credentials_of_the_cluster_hold_between_the_routers() -> None:
     guarded = cluster_config(more='authorization { user: "a b", password: "p@ss/word" }')
     async with running_server(ServerKind.OURS, config=SEVERAL + guarded) as server, client_of_each(server) as clients:
-        await until_heard(clients["big"], clients["big-3"], "news")
+        await until_heard(clients[1], clients[3], "news")
 
 
 async def test_a_port_in_use_is_refused_though_routers_share_theirs() -> None:

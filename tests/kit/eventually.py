@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import time
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -30,6 +32,16 @@ async def eventually(
         if waited_s > within_s:
             raise AssertionError(f"waited {within_s} s for {what or 'a condition'}, last saw {value!r}")
         await trio.sleep(min(max(POLL_S, waited_s * PATIENCE), PAUSE_MAX_S))
+
+
+async def eventually_in_asyncio(condition: Callable[[], Awaitable[Value]], *, within_s: float) -> Value:
+    """`eventually` for tests that use nats-py."""
+    start = time.monotonic()
+    while not (value := await condition()):
+        waited_s = time.monotonic() - start
+        assert waited_s < within_s, f"waited {within_s} s for {condition.__qualname__}, last saw {value!r}"
+        await asyncio.sleep(min(max(POLL_S, waited_s * PATIENCE), PAUSE_MAX_S))
+    return value
 
 
 async def holds(condition: Callable[[], Awaitable[bool]], *, for_s: float, what: str = "") -> None:

@@ -57,6 +57,14 @@ class SeparateNetworks:
         with suppress(subprocess.CalledProcessError):
             _ip(f"link del {self._mark}")
 
+    def allow_only(self, ports: Iterable[int]) -> None:
+        """A firewall on every node: only TCP packets from or to these ports are routed."""
+        allowed = [
+            f"rule add pref 100 ipproto tcp {end} {port} lookup main" for port in ports for end in ("sport", "dport")
+        ]
+        for node in self._nodes:
+            _ip(*allowed, "rule add pref 200 ipproto tcp blackhole", inside=self.namespace(node))
+
     def part(self, one: str, others: Iterable[str]) -> None:
         """A node and others do not hear each other from now on."""
         for other in others:

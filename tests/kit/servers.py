@@ -96,6 +96,7 @@ class Server:
         listen: str = FREE_PORT,
         more_environment: Mapping[str, str] | None = None,
         network: str = "",
+        subcommand: str = "server",
     ) -> None:
         self.kind = kind
         self.host = listen.rpartition(":")[0]
@@ -114,7 +115,7 @@ class Server:
         is_warm = kind is ServerKind.OURS and "LD_PRELOAD" not in environment
         self._process = (
             warm_starts().start(
-                "server", *flags, environment=environment, cwd=REPOSITORY, output=self._log_path, network=network
+                subcommand, *flags, environment=environment, cwd=REPOSITORY, output=self._log_path, network=network
             )
             if is_warm
             else self._executed([*within(network), *kind.command(), *flags], environment)
@@ -230,6 +231,14 @@ class Server:
                 raise ServerFailed(f"{self.kind.value} server left processes {left} behind:\n{self.log_text()}")
             time.sleep(POLL_S)
 
+    def role_pid(self, name: str) -> int:
+        """The process that `ps` shows under this name, such as `nf-router`."""
+        for pid in self.descendants():
+            with suppress(FileNotFoundError, ProcessLookupError):
+                if Path(f"/proc/{pid}/comm").read_text().strip() == name:
+                    return pid
+        raise ServerFailed(f"no process is called {name}:\n{self.log_text()}")
+
     def descendants(self) -> list[int]:
         """The living processes of this server."""
         return [pid for pid in _process_ids() if _is_of_session(pid, self.pid)]
@@ -254,7 +263,7 @@ def start_server(kind: ServerKind, *, config: str = "", **options: Any) -> Serve
     """Starts a server and waits until it serves; the caller owes it a `stop()`. Fails with the log.
 
     Options: `args` (flags), `files` (name to text, written to `$FOLDER`), `monitoring` (HTTP on a free port), `listen`,
-    `network` (the name of a network namespace), `more_environment`.
+    `network` (the name of a network namespace), `more_environment`, `subcommand`.
     """
     server = Server(kind, config=config, **options)
     try:

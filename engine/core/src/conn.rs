@@ -59,6 +59,17 @@ impl Kind {
         })
     }
 
+    /// The name shown to users, to whom all roles of a node are the server.
+    pub fn public_name(self) -> &'static str {
+        match self {
+            Self::Client => "client",
+            Self::Internal | Self::Link | Self::Streams | Self::JetStream | Self::Router | Self::Sibling => "server",
+            Self::Route => "route",
+            Self::LeafBelow | Self::LeafAbove => "leafnode",
+            Self::GatewayOut | Self::GatewayIn => "gateway",
+        }
+    }
+
     /// A server of the cluster.
     pub(crate) fn is_route(self) -> bool {
         self == Self::Route

@@ -183,11 +183,7 @@ impl From<Decided> for Admission {
             client_info: client_info(d.client_info),
             system: d.system,
             kind: d.kind.0,
-            carried: match (d.one_account, d.pool_slot) {
-                (true, _) => Carried::Own,
-                (false, Some(slot)) => Carried::Slot(slot),
-                (false, None) => Carried::All,
-            },
+            carried: if d.one_account { Carried::Own } else { d.pool_slot.map_or(Carried::All, Carried::Slot) },
             connect_within_ns: d.connect_within_ns,
             silent_ok: d.silent_ok,
             open_rule: d.open_rule.map(|rule| Arc::new(rule.into())),

@@ -1,6 +1,5 @@
 //! Who would get a message, as tuples.
 
-use natsfleet_core::conn::Kind;
 use natsfleet_core::why::{Prospect, Receiver};
 
 type ReceiverRow = (&'static str, u64, u32, Vec<u8>, Vec<u8>, Option<Vec<u8>>, u32, bool);
@@ -15,12 +14,5 @@ pub fn row(prospect: Prospect) -> Row {
 
 /// `(kind, cid, account, subscription, delivered, queue, weight, denied)`
 fn receiver(r: Receiver) -> ReceiverRow {
-    let kind = match r.kind {
-        Kind::Client => "client",
-        Kind::Internal | Kind::Link | Kind::Streams | Kind::JetStream | Kind::Router | Kind::Sibling => "server",
-        Kind::Route => "route",
-        Kind::LeafBelow | Kind::LeafAbove => "leafnode",
-        Kind::GatewayOut | Kind::GatewayIn => "gateway",
-    };
-    (kind, r.cid, r.account, r.subscription, r.delivered, r.queue, r.weight, r.denied)
+    (r.kind.public_name(), r.cid, r.account, r.subscription, r.delivered, r.queue, r.weight, r.denied)
 }

@@ -270,12 +270,11 @@ class World:
     def _kill(self, node: Node) -> None:
         self.log(f"{node.name} is killed")
         self.outcome.kills += 1
-        gone = node.server_id
         node.kill()
         self._find_ways()
         for other in self.nodes.values():
             if other.thread is not None:
-                other.parts.nodes.lost(gone)
+                other.parts.nodes.lost(node.number)
 
     def _start(self, node: Node, nursery: trio.Nursery) -> None:
         self.log(f"{node.name} starts")

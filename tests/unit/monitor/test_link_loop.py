@@ -22,7 +22,7 @@ class OtherEnd:
         self._serves = list(serves)
         self._tasks: list[asyncio.Task[None]] = []
 
-    def make(self) -> socket.socket:
+    async def make(self) -> socket.socket:
         if not self._serves:
             raise OSError("nobody there")
         ours, theirs = socket.socketpair()

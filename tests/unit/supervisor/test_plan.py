@@ -84,8 +84,10 @@ def test_failures_carry_the_known_texts() -> None:
 
 
 def test_up_monitors_and_keeps_data_unless_told_otherwise() -> None:
-    assert options_for_up(Options()) == Options(http_port=8222, fleet=FleetOptions(data_dir="data"))
-    given = Options(https_port=1, fleet=FleetOptions(data_dir="x"))
+    assert options_for_up(Options()) == Options(
+        http_port=8222, jetstream=JetStreamOptions(), store_dir="data", fleet=FleetOptions(data_dir="data")
+    )
+    given = Options(https_port=1, jetstream_disabled=True, fleet=FleetOptions(data_dir="x"))
     assert options_for_up(given) == given
 
 
@@ -93,7 +95,7 @@ def test_a_node_of_several_routers_has_so_many_rows() -> None:
     plan = plan_node(Options(http_port=1, fleet=FleetOptions(routers=3)))
     assert [role.name for role in plan.roles] == ["router", "router-2", "router-3", "monitor"]
     assert [role.comm for role in plan.roles[:3]] == ["nf-router", "nf-router-2", "nf-router-3"]
-    assert [bool(role.link) for role in plan.roles[:3]] == [True, False, False]
+    assert all(role.link for role in plan.roles)
     assert {listener.name: listener.manner.shared for listener in plan.listeners} == {"monitoring": False, "nats": True}
 
 

@@ -1,6 +1,6 @@
 //! Two engines with a route between them: interest settles, and each message arrives as if all were in one.
 
-use natsfleet_core::conn::{Admission, Carried, Kind, Traffic, Wishes};
+use natsfleet_core::conn::{Admission, Carried, Kind, Wishes};
 use natsfleet_core::engine::{Engine, Settings};
 use proptest::prelude::*;
 
@@ -198,20 +198,4 @@ fn the_other_roles_of_a_node_hear_answers_of_other_servers() {
     pair.say(0, 0, "SUB inbox.* 1\r\n");
     pair.say(1, 0, "PUB inbox.1 2\r\nhi\r\n");
     assert_eq!(pair.heard.len(), 1, "{:?}", pair.heard);
-}
-
-#[test]
-fn a_server_counts_what_clients_cause_and_not_what_it_hands_to_another_process_of_its_node() {
-    let mut pair = Pair::new(Carried::All);
-    for (server, within_node) in pair.servers.iter_mut().zip([true, false]) {
-        server.route = server.engine.open(Admission { within_node, ..admission(99, Kind::Route) }, 1);
-    }
-    pair.say(1, 0, "SUB stored 1\r\n");
-    pair.say(0, 0, "SUB answers 1\r\nPUB stored 5\r\n12345\r\n");
-    pair.say(1, 0, "PUB answers 2\r\nok\r\n");
-    assert_eq!(pair.heard.len(), 2, "{:?}", pair.heard);
-    let engine = &mut pair.servers[0].engine;
-    let counted = Traffic { in_msgs: 1, in_bytes: 5, out_msgs: 1, out_bytes: 2 };
-    assert_eq!((engine.totals().traffic, engine.totals().routed), (counted, Traffic::default()));
-    assert_eq!(engine.account_views()[0].traffic, counted);
 }

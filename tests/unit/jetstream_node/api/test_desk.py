@@ -21,7 +21,6 @@ from services.jetstream_node.foundation import lay_foundation
 from services.jetstream_node.streams.config import stream_config
 from services.jetstream_node.streams.rules import completed
 from services.shared.config.options.accounts import AccountJetStream
-from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.streams import META
@@ -58,7 +57,7 @@ async def office(
     folder: Path, *, limits: AccountJetStream | None = None, is_system: bool = False
 ) -> AsyncIterator[Office]:
     settings = JetStreamOptions(max_memory_bytes=1000, max_file_bytes=1000)
-    options = Options(jetstream=settings, store_dir=str(folder), cluster=ClusterOptions(hidden=True))
+    options = Options(jetstream=settings, store_dir=str(folder))
     log = Logger(lambda level, text: None, debug=False, trace=False)
     foundation = lay_foundation(
         options, log, name="n1", seed=1, draw=bytes, machine_bytes=1 << 30, temporary=str(folder)

@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from services.jetstream_node.nodes.founding import Found, Join, Promise, Word, decide, expected_nodes
+from services.jetstream_node.nodes.founding import Found, Join, Promise, Word, decide
 
 
 class Node:
@@ -86,10 +86,3 @@ def test_who_has_heard_of_a_group_never_makes_another_one() -> None:
     assert heard == Promise(follows=1, heard=True)
     assert decide(heard, {2: Word(2, True)}, me=1, expected=3) == Join(nodes=(2,))
     assert decide(heard, {2: Word(1, False), 3: Word(1, False)}, me=1, expected=3) is None
-
-
-def test_routes_say_how_many_nodes_there_are() -> None:
-    urls = ["nats://a:1", "nats://b:1", "nats://c:1", "nats://b.alias:1"]
-    assert expected_nodes(urls, {}, own="A") == 5
-    assert expected_nodes(urls, {"nats://a:1": "A", "nats://b:1": "B", "nats://b.alias:1": "B"}, own="A") == 3
-    assert expected_nodes([], {}, own="A") == 2

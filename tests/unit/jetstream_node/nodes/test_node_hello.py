@@ -33,7 +33,7 @@ def test_who_is_silent_or_leaves_is_away() -> None:
     assert not roster.hear(OTHER, 1)
     assert [hello.name for hello in roster.present(1)] == ["n1", "n2"]
     assert not roster.is_there(2, 1 + SILENT_NS)
-    roster.lost("N2")
+    roster.lost(2)
     assert not roster.is_there(2, 1)
     assert roster.is_there(1, 1 + SILENT_NS)
 

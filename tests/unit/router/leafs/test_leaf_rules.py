@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.router.admission.directory import Listener, compile_directory
-from services.router.leafs.leaf_rules import STREAM_SUBJECTS, LeafRules, compile_leaf_rules, seen_from_here
+from services.router.leafs.leaf_rules import STREAM_SUBJECTS, LeafRules, compile_leaf_rules, seen_from_here, with_denied
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
@@ -55,12 +55,13 @@ def test_versions_are_compared_by_number(version: str, old: bool) -> None:
     assert not rules(LeafnodesOptions()).is_too_old(version)
 
 
-def test_streams_never_cross_and_denials_add_up() -> None:
+def test_denied_subjects_add_up() -> None:
     given = Permissions(responses=ResponsePermission())
     seen = seen_from_here(
         incoming=SubjectPermission(allow=("a",), deny=("b",)), outgoing=None, incoming_denied=("c",),
-        outgoing_denied=("d",), responses=given, is_system=False,
+        outgoing_denied=("d",), responses=given,
     )  # fmt: skip
+    seen = with_denied(seen, incoming=STREAM_SUBJECTS, outgoing=STREAM_SUBJECTS)
     assert seen.publish == SubjectPermission(allow=("a",), deny=("b", "c", *STREAM_SUBJECTS))
     assert seen.subscribe == SubjectPermission(allow=None, deny=("d", *STREAM_SUBJECTS))
     assert seen.responses == ResponsePermission()

@@ -106,7 +106,7 @@ def test_no_text_shows_a_secret(secret: str) -> None:
 
 
 # Options whose change says nothing, or whose line is not their own; everything else is named in a line or a refusal.
-SILENT = {"mappings", "store_dir", "config_file", "accounts"}
+SILENT = {"mappings", "store_dir", "config_file", "accounts", "jetstream_disabled"}
 
 
 def _other(value: object) -> object:

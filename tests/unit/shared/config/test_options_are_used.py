@@ -50,7 +50,6 @@ USED_WHILE_READING = {
     "TlsOptions.certificates_listed": "words the complaint about a certificate",
     "TlsOptions.files_digest": "makes renewed certificates a difference on reload",
     "Options.tls_from_flags": "refuses a reload",
-    "Options.config_file": "where a reload reads again",
     "Options.config_digest": "identifies the file; set by no option",
 }
 """Fields that the configuration itself uses up."""

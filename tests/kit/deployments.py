@@ -1,0 +1,100 @@
+"""Groups of servers that start together, and the configuration of a secured cluster."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import bcrypt
+
+from tests.kit.certificates import CertificateAuthority
+from tests.kit.ports import free_ports
+from tests.kit.servers import Server, ServerKind
+
+ROUTE_PASSWORD = "route-password"
+ROUTE_HASH = bcrypt.hashpw(ROUTE_PASSWORD.encode(), bcrypt.gensalt(4, prefix=b"2a")).decode()
+
+
+class Deployment:
+    """Named servers whose stores outlive a restart."""
+
+    def __init__(self, kind: ServerKind, folder: Path) -> None:
+        self.kind = kind
+        self.folder = folder
+        self.authority = CertificateAuthority(folder)
+        self.servers: dict[str, Server] = {}
+        self._options: dict[str, dict[str, Any]] = {}
+
+    def __getitem__(self, name: str) -> Server:
+        """The server, once it serves."""
+        self.servers[name].wait_ready()
+        return self.servers[name]
+
+    def start(self, name: str, config: str, **options: Any) -> None:
+        """Starts a server without waiting for it."""
+        self._options[name] = {"config": f"server_name: {name}\n{config}", **options}
+        self.restart(name)
+
+    def start_roles(self, roles: Iterable[str], config: str) -> None:
+        """Starts each role as a command of its own, all with the same configuration."""
+        listen = f"127.0.0.1:{free_ports(1)[0]}"
+        for role in roles:
+            self._options[role] = {"config": config, "listen": listen, "subcommand": role}
+            self.restart(role)
+
+    def restart(self, name: str) -> None:
+        """Kills the server if it runs, and starts it again."""
+        self.kill(name)
+        self.servers[name] = Server(self.kind, **self._options[name])
+
+    def reload(self, name: str, config: str) -> None:
+        """Replaces the configuration file and sends SIGHUP."""
+        self.servers[name].write_config(config)
+        self.servers[name].signal(signal.SIGHUP)
+
+    def kill(self, name: str) -> None:
+        """Kills all processes of the server."""
+        if (server := self.servers.pop(name, None)) is not None:
+            server.kill()
+            server.check_nothing_left()
+            server.discard()
+
+    def jetstream(self, name: str, more: str = "") -> str:
+        """A jetstream block with this server's store."""
+        return f'jetstream {{ store_dir: "{self.folder / name}"\n{more} }}\n'
+
+    def tls(self, name: str, *, host: str = "127.0.0.1") -> str:
+        """A tls block with a new certificate that is valid only for `host`."""
+        own = self.authority.issue(name, subject=[("CN", name)], ip=[host])
+        files = f'cert_file: "{own.cert_file}", key_file: "{own.key_file}", ca_file: "{self.authority.ca_file}"'
+        return f"tls {{ {files}, timeout: 10 }}"
+
+    def secured_cluster(self, name: str, *, cluster: str, listen: str, routes: Iterable[str]) -> str:
+        """A cluster block with a per-node certificate, a hashed password and permissions."""
+        urls = ", ".join(f'"tls://route:{ROUTE_PASSWORD}@{address}"' for address in routes)
+        return f"""cluster {{
+            name: {cluster}, listen: "{listen}", routes: [{urls}]
+            authorization {{ user: route, password: "{ROUTE_HASH}", timeout: 10 }}
+            permissions {{ import {{ deny: "private.>" }}, export {{ deny: "private.>" }} }}
+            {self.tls(name, host=listen.partition(":")[0])}
+        }}
+        """
+
+    def logs(self) -> str:
+        """The end of every server's log."""
+        return "\n".join(f"--- {name}\n{server.log_text()[-3000:]}" for name, server in self.servers.items())
+
+
+@contextmanager
+def deployment(kind: ServerKind, folder: Path) -> Iterator[Deployment]:
+    """An empty deployment. Its logs are printed and its servers killed afterwards."""
+    made = Deployment(kind, folder)
+    try:
+        yield made
+    finally:
+        print(made.logs())
+        for server in made.servers.values():
+            server.discard()

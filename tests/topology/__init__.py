@@ -1,0 +1,1 @@
+"""JetStream combined with accounts, clusters, leafnodes, gateways and separately started roles."""

@@ -1,0 +1,166 @@
+"""The deployments of the matrix. Each function starts servers and returns its sites by name."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from tests.kit import jwts
+from tests.kit.ports import free_ports
+from tests.kit.servers import ServerKind
+from tests.topology.sites import Site
+
+SERVICES = ("data.>", "$KV.>", "$O.>", "$JS.ACK.>", "$JS.FC.>", "$JS.SNAPSHOT.>")
+STREAMS = ("inbox.>", "copy.>", "$JS.EVENT.>")
+SHARED = [("service", subject) for subject in SERVICES] + [("stream", subject) for subject in STREAMS]
+ACCOUNTS = f"""
+accounts {{
+  APP {{
+    jetstream: enabled, users: [{{user: app, password: app}}]
+    exports: [
+      {{service: "$JS.API.>", response_type: stream}}
+      {", ".join(f'{{{kind}: "{subject}"}}' for kind, subject in SHARED)}
+    ]
+  }}
+  GUEST {{
+    jetstream: enabled, users: [{{user: guest, password: guest}}]
+    imports: [
+      {{service: {{account: APP, subject: "$JS.API.>"}}, to: "APP.API.>"}}
+      {", ".join(f'{{{kind}: {{account: APP, subject: "{subject}"}}}}' for kind, subject in SHARED)}
+    ]
+  }}
+  SYS {{ users: [{{user: sys, password: sys}}] }}
+}}
+system_account: SYS
+"""
+EDGE_ACCOUNTS = "accounts { APP { users: [{user: app, password: app}] }, SYS {} }\nsystem_account: SYS\n"
+GUEST = {"user": "guest", "password": "guest"}
+IN_HUB_DOMAIN = "jetstream { enabled: false, domain: hub }\n"
+UNLIMITED_JETSTREAM = {"mem_storage": -1, "disk_storage": -1, "streams": -1, "consumer": -1}
+
+
+def imported(site):
+    return replace(site, login=GUEST, api="APP.API")
+
+
+def addresses(*names):
+    return {name: f"127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
+
+
+def remotes(address, users=("app",)):
+    each = ", ".join(f'{{url: "nats://{user}:{user}@{address}", account: {user.upper()}}}' for user in users)
+    return f"leafnodes {{ remotes: [{each}] }}\n"
+
+
+def start_hub(fleet, more, *, without_jetstream=()):
+    """A secured cluster in the domain `hub`. `more` has further configuration for each node."""
+    routes = addresses(*more)
+    for name, config in more.items():
+        # nats-server counts route URLs as JetStream nodes.
+        seeds = [address for seed, address in routes.items() if seed not in without_jetstream]
+        cluster = fleet.secured_cluster(name, cluster="HUB", listen=routes[name], routes=seeds)
+        jetstream = IN_HUB_DOMAIN if name in without_jetstream else fleet.jetstream(name, "domain: hub")
+        fleet.start(name, ACCOUNTS + jetstream + cluster + config)
+
+
+def standalone(fleet):
+    fleet.start("n1", ACCOUNTS + fleet.jetstream("n1"))
+    return {"direct": Site(fleet["n1"]), "import": imported(Site(fleet["n1"]))}
+
+
+def cluster(fleet):
+    start_hub(fleet, dict.fromkeys(("n1", "n2", "n3", "n4"), ""), without_jetstream=["n4"])
+    on = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
+    return {"leader": on["n1"], "follower": on["n2"], "no_jetstream": on["n4"], "import": imported(on["n3"])}
+
+
+def leafnodes(fleet):
+    hub = addresses("n1", "n2", "n3")
+    start_hub(fleet, {name: f'leafnodes {{ listen: "{address}" }}' for name, address in hub.items()})
+    for name, address in hub.items():
+        fleet.start(f"at_{name}", EDGE_ACCOUNTS + remotes(address))
+    edge = addresses("clustered", "clustered_peer")
+    for name, node in zip(edge, ("n2", "n3"), strict=True):
+        routes = fleet.secured_cluster(name, cluster="EDGE", listen=edge[name], routes=edge.values())
+        fleet.start(name, EDGE_ACCOUNTS + routes + remotes(hub[node]))
+    sites = {name: Site(fleet[name], api="$JS.hub.API", kv="$JS.hub.API.$KV", leader="n1") for name in fleet.servers}
+    fleet.start("default_domain", EDGE_ACCOUNTS + remotes(hub["n2"]) + "default_js_domain { APP: hub }")
+    sites["default_domain"] = Site(fleet["default_domain"], kv="$JS.hub.API.$KV", leader="n1")
+    return sites
+
+
+def shared_domain(fleet):
+    hub = addresses("n1", "n2", "n3")
+    start_hub(fleet, {name: f'leafnodes {{ listen: "{address}" }}' for name, address in hub.items()})
+    accounts = EDGE_ACCOUNTS.replace("APP {", "APP { jetstream: enabled,") + remotes(hub["n2"], ("app", "sys"))
+    fleet.start("no_jetstream", accounts + IN_HUB_DOMAIN)
+    fleet.start("extending", accounts + fleet.jetstream("extending", "domain: hub, extension_hint: will_extend"))
+    return {name: Site(fleet[name], kv="$JS.hub.API.$KV", leader="n1") for name in ("no_jetstream", "extending")}
+
+
+def gateway(fleet):
+    ports = addresses("n1", "n2", "n3", "far")
+
+    def block(name, cluster_name, more=""):
+        return f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", {fleet.tls(f"gateway-{name}")}\n{more} }}\n'
+
+    start_hub(fleet, {name: block(name, "HUB") for name in ("n1", "n2", "n3")})
+    fleet.start(
+        "far", ACCOUNTS + IN_HUB_DOMAIN + block("far", "FAR", f'gateways: [{{name: HUB, url: "tls://{ports["n2"]}"}}]')
+    )
+    return {"far": Site(fleet["far"], leader="n1")}
+
+
+class Operator:
+    """An operator with a system account and an account that may use JetStream."""
+
+    def __init__(self, folder):
+        self._folder = folder
+        self.key, self.system, self.app = (jwts.Issuer(kind) for kind in ("operator", "account", "account"))
+        self.app_jwt = jwts.account_jwt(self.app, self.key, name="APP", limits=UNLIMITED_JETSTREAM)
+
+    def config(self, name, *, preload_app=True):
+        accounts = {self.system: jwts.account_jwt(self.system, self.key, name="SYS")}
+        return (
+            f'operator: "{jwts.operator_jwt(self.key, system_account=self.system.public)}"\n'
+            f'resolver {{ type: full, dir: "{self._folder / f"jwt-{name}"}" }}\n'
+        ) + jwts.preloaded(accounts | ({self.app: self.app_jwt} if preload_app else {}))
+
+    def login(self, account):
+        user = jwts.Issuer("user")
+        path = self._folder / f"{user.public}.creds"
+        path.write_text(jwts.credentials(user, jwts.user_jwt(user, account)))
+        return {"user_credentials": str(path)}
+
+
+def operator_mode(fleet):
+    operator, routes = Operator(fleet.folder), addresses("n1", "n2", "n3")
+    for name, listen in routes.items():
+        block = fleet.secured_cluster(name, cluster="HUB", listen=listen, routes=routes.values())
+        fleet.start(name, operator.config(name) + fleet.jetstream(name) + block)
+    return {"follower": Site(fleet["n2"], login=operator.login(operator.app), leader="n1")}
+
+
+def separate_roles(fleet):
+    operator = Operator(fleet.folder)
+    config = operator.config("n1") + fleet.jetstream("n1") + f'http: "127.0.0.1:{free_ports(1)[0]}"'
+    fleet.start_roles(["monitor", "jetstream_node", "resolver", "router"], config)
+    return {"direct": Site(fleet["router"], login=operator.login(operator.app))}
+
+
+def several_routers(fleet):
+    start_hub(fleet, dict.fromkeys(("n1", "n2", "n3"), "fleet { routers: 3 }"))
+    on = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
+    return {"leader": on["n1"], "follower": on["n2"], "import": imported(on["n3"])}
+
+
+BOTH, OURS = tuple(ServerKind), (ServerKind.OURS,)
+LAYOUTS = {
+    standalone: (BOTH, ["direct", "import"]),
+    cluster: (BOTH, ["leader", "follower", "no_jetstream", "import"]),
+    leafnodes: (BOTH, ["at_n1", "at_n2", "at_n3", "clustered", "default_domain"]),
+    shared_domain: (BOTH, ["no_jetstream", "extending"]),
+    gateway: (BOTH, ["far"]),
+    operator_mode: (BOTH, ["follower"]),
+    separate_roles: (OURS, ["direct"]),
+    several_routers: (OURS, ["leader", "follower", "import"]),
+}

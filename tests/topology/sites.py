@@ -1,0 +1,121 @@
+"""Where a client connects, and how it reaches JetStream from there."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+
+import nats
+
+from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.servers import Server
+
+WAIT_S = 30.0
+
+
+@dataclass(frozen=True)
+class Site:
+    """`leader` is the node that is made to lead every stream, which then has three replicas."""
+
+    server: Server
+    login: dict[str, str] = field(default_factory=lambda: {"user": "app", "password": "app"})
+    api: str = "$JS.API"
+    kv: str = "$KV"
+    leader: str = ""
+
+
+class Session:
+    """A nats-py connection at a site. `name` is unique, for streams and subjects."""
+
+    def __init__(self, site, connection):
+        self.site = site
+        self.nc = connection
+        self.js = connection.jetstream(prefix=site.api, timeout=WAIT_S)
+        self.name = connection.new_inbox().rpartition(".")[2]
+        self.subject = f"data.{self.name}"
+        self.replicas = 3 if site.leader else 1
+
+    async def answer(self, call, *, within_s=2.0, **request):
+        """The answer to an API request; empty for an error or no answer."""
+        with suppress(nats.errors.NoRespondersError, asyncio.TimeoutError):
+            body = json.dumps(request).encode() if request else b""
+            answer = json.loads((await self.nc.request(f"{self.site.api}.{call}", body, within_s)).data)
+            if "error" not in answer:
+                return answer
+            print(call, answer["error"])
+        return {}
+
+    async def api(self, call, **request):
+        """The answer to an API request, which must succeed at the first attempt."""
+        answer = await self.answer(call, within_s=WAIT_S, **request)
+        assert answer, f"{call} failed"
+        return answer
+
+    async def until_served(self):
+        """Waits until streams can be placed."""
+        config = {"name": "READY", "num_replicas": self.replicas}
+        await eventually_in_asyncio(lambda: self.answer("STREAM.CREATE.READY", **config), within_s=2 * WAIT_S)
+
+    async def stream(self, **config):
+        """Creates the session's stream."""
+        config = {"name": self.name, "subjects": [self.subject], "num_replicas": self.replicas, **config}
+        await self.api(f"STREAM.CREATE.{config['name']}", **config)
+        await self.settle(config["name"], *config["subjects"])
+
+    async def settle(self, stream, *subjects):
+        """Moves the stream's leader, and waits until its interest has reached the site."""
+
+        async def is_led():
+            leader = (await self.answer(f"STREAM.INFO.{stream}")).get("cluster", {}).get("leader")
+            if leader and leader != self.site.leader:
+                await self.answer(f"STREAM.LEADER.STEPDOWN.{stream}", placement={"preferred": self.site.leader})
+            return leader == self.site.leader
+
+        async def is_reached(subject):
+            with suppress(nats.errors.NoRespondersError, asyncio.TimeoutError):
+                return await self.nc.request(subject, b"", 1, headers={"Nats-Expected-Stream": "another"})
+
+        if self.site.leader:
+            await eventually_in_asyncio(is_led, within_s=WAIT_S)
+        for subject in subjects:
+            await eventually_in_asyncio(lambda subject=subject: is_reached(subject), within_s=WAIT_S)
+
+    async def fill(self, payloads):
+        """Publishes to the session's stream; returns the acknowledged sequences."""
+        return [(await self.js.publish(self.subject, payload)).seq for payload in payloads]
+
+    async def stored(self, stream, count):
+        """The payloads of a stream, once it has `count` messages."""
+
+        async def is_complete():
+            return (await self.answer(f"STREAM.INFO.{stream}")).get("state", {}).get("messages") == count
+
+        await eventually_in_asyncio(is_complete, within_s=WAIT_S)
+        return [(await self.js.get_msg(stream, seq)).data for seq in range(1, count + 1)]
+
+
+@asynccontextmanager
+async def session_at(site):
+    """A session at a site where JetStream is ready."""
+    url = f"nats://{site.server.host}:{site.server.client_port}"
+    connection = await nats.connect(
+        url, inbox_prefix="inbox", connect_timeout=WAIT_S, allow_reconnect=False, **site.login
+    )
+    try:
+        session = Session(site, connection)
+        await session.until_served()
+        yield session
+    finally:
+        await connection.close()
+
+
+def run_at(site, scenario):
+    """Runs a scenario in a new session."""
+
+    async def run():
+        async with session_at(site) as session:
+            await asyncio.wait_for(scenario(session), 4 * WAIT_S)
+
+    asyncio.run(run())

@@ -1,0 +1,47 @@
+"""Every scenario at every site of every layout."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+import pytest
+
+from tests.kit.deployments import deployment
+from tests.kit.servers import ServerKind
+from tests.topology.layouts import LAYOUTS
+from tests.topology.scenarios import SCENARIOS
+from tests.topology.sites import run_at
+
+CELLS = [
+    pytest.param(
+        kind, layout, site, scenario, id=f"{kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
+        marks=[pytest.mark.real] * (kind is ServerKind.REAL),
+    )
+    for layout, (kinds, sites) in LAYOUTS.items() for kind in kinds for site in sites for scenario in SCENARIOS
+]  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def deployed(tmp_path_factory):
+    """Keeps the servers of a layout running until a test asks for another layout."""
+    current = {}
+    with ExitStack() as stack:
+
+        def deploy(kind, layout):
+            if (kind, layout) not in current:
+                stack.close()
+                current.clear()
+                fleet = stack.enter_context(deployment(kind, tmp_path_factory.mktemp(layout.__name__)))
+                current[kind, layout] = fleet, layout(fleet)
+            return current[kind, layout]
+
+        yield deploy
+
+
+@pytest.mark.parametrize(("kind", "layout", "site", "scenario"), CELLS)
+def test_scenario_works_at_site(deployed, kind, layout, site, scenario):
+    fleet, sites = deployed(kind, layout)
+    try:
+        run_at(sites[site], scenario)
+    finally:
+        print(fleet.logs())
