@@ -11,7 +11,7 @@ BIN := $(VENV)/bin
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: again up build test faults lint tools bench lock clean help check-prerequisites check-test-prerequisites
+.PHONY: again up build test oracle faults lint tools bench lock clean help check-prerequisites check-test-prerequisites
 
 help: ## What each target does
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -55,15 +55,18 @@ $(VENV)/.bytecode: $(VENV)/.deps $(PYTHON_SOURCES)
 
 build: $(VENV)/.native $(BIN)/natsfleet $(VENV)/.bytecode ## Build the engine into .venv
 
-up: build ## Build and start one node: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
+up: build ## Build and start one node with JetStream: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
 	@exec $(BIN)/natsfleet up $(ARGS)
 
-test: check-test-prerequisites ## Build and run every test
+test: check-test-prerequisites ## Build, then run every check and every test of natsfleet
 	@$(MAKE) --no-print-directory --jobs=2 build tools LTO=off
 	.ci/stages
 
-faults: check-test-prerequisites build ## What J1 to J17 promise while nodes fail, in minutes. CYCLES=20 goes on longer
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k test_j
+oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server alone
+	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
+
+faults: check-test-prerequisites build tools ## What J1 to J17 promise while nodes fail, in minutes. CYCLES=20 goes on longer
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or edge_outage or large_objects"
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-groups -- --runs $$(($(CYCLES) * 100))
 
 lint: check-test-prerequisites build ## Format, lint, import contracts, rules of the repository

@@ -10,12 +10,10 @@ from typing import Any
 import pytest
 
 from tests.kit.certificates import CertificateAuthority
+from tests.kit.deployments import Deployment, deployment
 from tests.kit.rawclient import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.wsclient import websocket_client
-
-# Tests that cannot run against ours yet, each with its reason. Everything else runs against both.
-REAL_ONLY: dict[str, str] = {}
 
 Dial = Callable[..., Any]
 StartServer = Callable[..., Server]
@@ -33,13 +31,23 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     if "server_kind" not in metafunc.fixturenames:
         return
-    kinds = [ServerKind.REAL] if metafunc.function.__name__ in REAL_ONLY else list(ServerKind)
-    marked = [pytest.param(kind, id=kind.value, marks=[pytest.mark.real] * (kind is ServerKind.REAL)) for kind in kinds]
-    metafunc.parametrize("server_kind", marked, indirect=True, scope="session")
+    metafunc.parametrize("server_kind", list(ServerKind), ids=lambda kind: kind.value, indirect=True, scope="session")
 
 
+def kinds_in(value: object) -> set[ServerKind]:
+    """The kinds of server that a parameter names, at any depth."""
+    if isinstance(value, tuple | list):
+        return {kind for each in value for kind in kinds_in(each)}
+    return {value} if isinstance(value, ServerKind) else set()
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leaves out the runs against the server that was not asked for."""
+    """Marks the runs whose parameters name only nats-server, and applies `--server-kind`."""
+    for item in items:
+        parameters = list(item.callspec.params.values()) if hasattr(item, "callspec") else []
+        if kinds_in(parameters) == {ServerKind.REAL} and not item.get_closest_marker("mixed"):
+            item.add_marker(pytest.mark.real)
     chosen = config.getoption("--server-kind")
     if chosen == "both":
         return
@@ -53,6 +61,13 @@ def runs_against(item: pytest.Item) -> ServerKind | None:
     """The server that this run of a test is about, if it is about one."""
     kind: ServerKind | None = item.callspec.params.get("server_kind") if hasattr(item, "callspec") else None
     return kind
+
+
+@pytest.fixture(autouse=True)
+def keep_mixed_tests_in_the_gate(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A test that `make test` leaves to `make oracle` must not start natsfleet."""
+    if request.node.get_closest_marker("real"):
+        monkeypatch.setattr("tests.kit.servers.warm_starts", lambda: pytest.fail("starts natsfleet: mark it `mixed`"))
 
 
 @pytest.fixture(scope="session")
@@ -85,6 +100,13 @@ def shared_server(server_kind: ServerKind) -> Iterator[StartServer]:
 def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
     """The certificate authority of this run."""
     return CertificateAuthority(Path(tmp_path_factory.mktemp("certificates")))
+
+
+@pytest.fixture
+def fleet(tmp_path: Path) -> Iterator[Deployment]:
+    """An empty deployment of natsfleet servers."""
+    with deployment(ServerKind.OURS, tmp_path) as made:
+        yield made
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 from tests.faults.campaign.publishers import goes_on, publishing
 from tests.faults.campaign.reading import check_everywhere
-from tests.faults.campaign.strikes import MORE, strike
+from tests.faults.campaign.strikes import MORE, kill_router, strike
 from tests.faults.campaign.variants import variants
 from tests.faults.lengths import cycles
 from tests.kit.stream_clusters import stream_cluster
@@ -28,6 +28,18 @@ async def test_j1_killed_and_paused_nodes_lose_nothing(replicas: int, tmp_path: 
             await goes_on(ledger, by=MORE, after="the start")
             await strike(cluster, ledger, cycles=cycles(FEW), seed=replicas)
         print(await check_everywhere(cluster, ledger, replicas=replicas))
+
+
+async def test_j1_killed_routers_lose_nothing(tmp_path: Path) -> None:
+    async with stream_cluster(tmp_path) as cluster:
+        async with cluster.asker("n1") as js:
+            await js.stream("KEPT", num_replicas=3, allow_direct=True)
+        before = [server.role_pid("nf-jetstream") for server in cluster.servers.values()]
+        async with publishing(cluster) as ledger:
+            await goes_on(ledger, by=MORE, after="the start")
+            await strike(cluster, ledger, cycles=cycles(4), seed=1, acts=[kill_router])
+        print(await check_everywhere(cluster, ledger, replicas=3))
+        assert [server.role_pid("nf-jetstream") for server in cluster.servers.values()] == before
 
 
 async def test_j3_a_majority_that_was_away_does_not_bring_back_its_past(tmp_path: Path) -> None:

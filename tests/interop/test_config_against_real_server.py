@@ -83,6 +83,7 @@ def _agrees(row: Row, real: str) -> bool:
 
 
 @pytest.mark.parametrize("table", TABLES)
+@pytest.mark.real
 def test_the_real_server_says_what_the_table_says(table: str, folder: Path) -> None:
     listed = rows(table)
     with ThreadPoolExecutor(AT_ONCE) as pool:

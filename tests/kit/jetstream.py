@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import itertools
 import json
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from tests.kit.rawclient import EXPECT_S, Message, RawClient
+from tests.kit.eventually import eventually
+from tests.kit.rawclient import EXPECT_S, Message, RawClient, raw_client
+from tests.kit.servers import Server
 
 FOLDER = Path(__file__).resolve().parents[2] / "spec" / "jetstream"
 SILENT = "~ "
@@ -136,6 +140,19 @@ class Asker:
         state: dict[str, Any] = (await self.api(f"STREAM.INFO.{stream}"))["state"]
         return state
 
+    async def until_stored(self, stream: str, count: int, *, within_s: float = 30.0) -> None:
+        """Waits until a stream has exactly this many messages."""
+
+        async def is_stored() -> bool:
+            return (await self.try_api(f"STREAM.INFO.{stream}", within_s=1)).get("state", {}).get("messages") == count
+
+        await eventually(is_stored, within_s=within_s, what=f"{count} messages in {stream}")
+
+    async def until_created(self, name: str, **config: Any) -> None:
+        """Creates a stream as soon as the cluster has enough nodes for it."""
+        config = {"name": name, "subjects": [f"{name}.>"], **config}
+        await eventually(lambda: self.try_api(f"STREAM.CREATE.{name}", **config), within_s=30, what=f"stream {name}")
+
     async def publish(self, subject: str, payload: bytes = b"x", *fields: str) -> dict[str, Any]:
         """The acknowledgement of a message."""
         headers = header_block(*fields) if fields else b""
@@ -175,3 +192,11 @@ class PatientAsker(Asker):
         while (message := await self.client.expect_message(within_s=within_s)).subject != reply:
             pass
         return message
+
+
+@asynccontextmanager
+async def asker_at(server: Server, user: str = "") -> AsyncIterator[Asker]:
+    """A client of a server. The password of `user` is the user name."""
+    async with raw_client(server) as client:
+        await client.connect(headers=True, no_responders=True, **({"user": user, "pass": user} if user else {}))
+        yield await PatientAsker(client).open()

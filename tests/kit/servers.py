@@ -104,6 +104,7 @@ class Server:
         self.folder = Path(tempfile.mkdtemp(prefix=f"natsfleet-{kind.value}-"))
         self.config_path = self.folder / "server.conf"
         self._log_path = self.folder / "stderr.log"
+        self._log_path.touch()
         self._ports: dict[str, list[str]] = {}
         for name, text in (files or {}).items():
             (self.folder / name).write_text(text)

@@ -368,6 +368,11 @@ pub struct Conn {
 }
 
 impl Conn {
+    /// Whether this is either end of the link between a router and its jetstream_node.
+    pub fn is_jetstream_link(&self) -> bool {
+        matches!(self.kind, Kind::JetStream | Kind::Router)
+    }
+
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {
         Self {
             kind: admission.kind,

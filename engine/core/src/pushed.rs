@@ -52,8 +52,12 @@ fn split(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     if !reply.starts_with(ACKNOWLEDGEMENT) {
         return None;
     }
-    let eighth = memchr::memchr_iter(b'.', reply).nth(DOTS - 1)?;
-    let at = eighth + memchr::memchr(b'@', reply.get(eighth..)?)?;
+    let (mut dots, mut from) = (0, 0);
+    let at = memchr::memchr_iter(b'@', reply).find(|&at| {
+        dots += memchr::memchr_iter(b'.', reply.get(from..at).unwrap_or_default()).count();
+        from = at;
+        dots >= DOTS
+    })?;
     let subject = reply.get(at + 1..).filter(|subject| !subject.is_empty())?;
     Some((reply.get(..at)?, subject))
 }

@@ -371,7 +371,10 @@ impl Run {
         let Some(io) = self.ios.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         io.share.said(count, messages);
         io.share.used(count, asked, took_ns);
-        self.sharing.heard(count, &io.share, self.now_ns);
+        // Clients of JetStream are heard on their own connections.
+        if !self.engine.conn(slot).is_some_and(|conn| conn.is_jetstream_link()) {
+            self.sharing.heard(slot, count, &io.share, self.now_ns);
+        }
     }
 
     fn read(&mut self, slot: u32) {

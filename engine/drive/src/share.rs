@@ -73,20 +73,29 @@ impl Share {
 /// Whether there are others to be considerate of, and whose turn it is.
 #[derive(Debug, Default)]
 pub(crate) struct Sharing {
+    /// The last connection that sent a little, and until when that is remembered.
+    little_slot: u32,
     little_until_ns: u64,
+    /// The same time for all other connections.
+    others_until_ns: u64,
     turn: u64,
 }
 
 impl Sharing {
-    /// A connection sent something.
-    pub(crate) fn heard(&mut self, count: usize, share: &Share, now_ns: u64) {
+    /// A connection sent something. One that turns busy no longer counts as a sender of little.
+    pub(crate) fn heard(&mut self, slot: u32, count: usize, share: &Share, now_ns: u64) {
         if count <= LITTLE_BYTES && !share.busy {
-            self.little_until_ns = now_ns + REMEMBERED_NS;
+            if slot != self.little_slot {
+                self.others_until_ns = self.others_until_ns.max(self.little_until_ns);
+            }
+            (self.little_slot, self.little_until_ns) = (slot, now_ns + REMEMBERED_NS);
+        } else if slot == self.little_slot && count > LITTLE_BYTES {
+            self.little_until_ns = 0;
         }
     }
 
     pub(crate) fn is_needed(&self, now_ns: u64) -> bool {
-        now_ns < self.little_until_ns
+        now_ns < self.little_until_ns.max(self.others_until_ns)
     }
 
     /// Puts the tokens of busy connections in the order of their turns.
@@ -143,6 +152,18 @@ mod tests {
     }
 
     #[test]
+    fn a_connection_takes_turns_only_for_the_sake_of_others() {
+        let (mut sharing, share) = (Sharing::default(), Share::new());
+        sharing.heard(1, 10, &share, 1);
+        sharing.heard(1, 1 << 20, &share, 2);
+        assert!(!sharing.is_needed(3));
+        sharing.heard(2, 10, &share, 3);
+        sharing.heard(1, 10, &share, 4);
+        sharing.heard(1, 1 << 20, &share, 5);
+        assert!(sharing.is_needed(6));
+    }
+
+    #[test]
     fn turns_go_round() {
         let mut sharing = Sharing::default();
         let order = |sharing: &Sharing| {
@@ -161,9 +182,9 @@ mod tests {
     fn consideration_ends_when_nobody_sends_a_little() {
         let mut sharing = Sharing::default();
         let busy = Share { busy: true, ..Share::new() };
-        sharing.heard(10, &busy, 1);
+        sharing.heard(1, 10, &busy, 1);
         assert!(!sharing.is_needed(1));
-        sharing.heard(10, &Share::new(), 1);
+        sharing.heard(1, 10, &Share::new(), 1);
         assert!(sharing.is_needed(2) && !sharing.is_needed(2 + REMEMBERED_NS));
     }
 }

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import random
-from collections.abc import Iterator
+import signal
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 
 import trio
 
 from tests.faults.campaign.ledger import Ledger
 from tests.faults.campaign.publishers import goes_on
+from tests.kit.eventually import eventually
+from tests.kit.servers import Server, ServerFailed
 from tests.kit.stream_clusters import StreamCluster
 
 MORE = 2_000
@@ -50,10 +56,29 @@ async def pause(cluster: StreamCluster, names: tuple[str, ...], ledger: Ledger) 
         cluster.resume(*names)
 
 
-async def strike(cluster: StreamCluster, ledger: Ledger, *, cycles: int, seed: int) -> None:
+async def kill_router(cluster: StreamCluster, names: tuple[str, ...], ledger: Ledger) -> None:
+    """Kills only the routers of these nodes. Their supervisors restart them, and the jetstream_nodes reconnect."""
+    for name in names:
+        router = await eventually(partial(_running_router, cluster.servers[name]), what=f"the router of {name}")
+        os.kill(router, signal.SIGKILL)
+    await _away(ledger)
+
+
+def _running_router(server: Server) -> int:
+    with suppress(ServerFailed):
+        return server.role_pid("nf-router")
+    return 0
+
+
+Act = Callable[[StreamCluster, tuple[str, ...], Ledger], Awaitable[None]]
+
+
+async def strike(
+    cluster: StreamCluster, ledger: Ledger, *, cycles: int, seed: int, acts: Sequence[Act] = (kill, kill, pause)
+) -> None:
     """So many strikes, most of them deadly; after each one everything goes on."""
     dice = random.Random(seed)
     for names in (names for _, names in zip(range(cycles), victims(cluster.names, dice), strict=False)):
-        act = dice.choice((kill, kill, pause))
+        act = dice.choice(acts)
         await act(cluster, names, ledger)
         await goes_on(ledger, by=MORE, after=f"{act.__name__} of {names}")

@@ -414,7 +414,7 @@ fn a_message_that_nobody_got_goes_to_the_next_request() {
 }
 
 #[test]
-fn who_has_left_waits_no_more() {
+fn a_request_is_dropped_when_its_inbox_is_gone() {
     let mut bench = Bench::new(json!({}));
     bench.consumer(json!({"inactive_threshold": 5 * SECOND}));
     bench.pull("gone", "1");
@@ -422,7 +422,7 @@ fn who_has_left_waits_no_more() {
     let question = outgoing(&bench.out.outgoing).find(|message| message.is_question).unwrap();
     assert_eq!(question.subject, b"gone");
     let watch = question.watch.to_le_bytes();
-    bench.hear(What::Undelivered, "", "", &watch);
+    bench.hear(What::InboxGone, "gone", "", &watch);
     assert_eq!((&bench.shown()["num_waiting"], bench.notes().len()), (&json!(0), 0));
     bench.pass(5 * SECOND);
     assert_eq!(bench.notes(), [json!({"what": "inactive", "consumer": "c"})]);

@@ -1,0 +1,64 @@
+"""A publisher that is faster than the disk is slowed down: memory stays bounded and other clients are served."""
+
+import filecmp
+import random
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import trio
+
+from tests.faults.lengths import is_long_run
+from tests.kit.eventually import eventually
+from tests.kit.stream_clusters import stream_cluster
+from tests.kit.tools import Tool
+
+OBJECT_MIB = 2048 if is_long_run() else 200
+PROCESS_MIB_MAX = 512
+
+
+def peak_mib(pid):
+    return int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
+
+
+@pytest.fixture
+def folder(tmp_path):
+    yield tmp_path
+    shutil.rmtree(tmp_path)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+async def test_a_large_object_is_put_and_read_back(folder, replicas):
+    original, copy, dice = folder / "original", folder / "copy", random.Random(1)
+    with original.open("wb") as file:
+        file.writelines(dice.randbytes(1 << 20) for _ in range(OBJECT_MIB))
+    async with stream_cluster(folder) as cluster, cluster.asker("n1") as other:
+        await other.until_created("OTHER", num_replicas=3)
+        waits, done = [], trio.Event()
+
+        async def nats_object(*words):
+            url = f"nats://127.0.0.1:{cluster.servers['n1'].client_port}"
+            await Tool("nats", home=folder).run("-s", url, "object", *words, within_s=600)
+
+        async def transfer():
+            await nats_object("add", "FILES", f"--replicas={replicas}")
+            await nats_object("put", "FILES", str(original), "--name=large", "--no-progress")
+            await nats_object("get", "FILES", "large", "-O", str(copy), "--no-progress")
+            done.set()
+
+        async def is_served_until_done():
+            start = trio.current_time()
+            assert (await other.publish("OTHER.a"))["seq"] == len(waits) + 1
+            waits.append(trio.current_time() - start)
+            return done.is_set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(transfer)
+            await eventually(is_served_until_done, within_s=1200)
+        peak = max(peak_mib(pid) for server in cluster.servers.values() for pid in server.descendants())
+    print(
+        f"{OBJECT_MIB} MiB at R{replicas}: largest process {peak} MiB; {len(waits)} other acks within {max(waits):.2f} s"
+    )
+    assert filecmp.cmp(original, copy, shallow=False)
+    assert peak < PROCESS_MIB_MAX
