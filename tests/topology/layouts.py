@@ -158,7 +158,8 @@ LAYOUTS = {
     standalone: (BOTH, ["direct", "import"]),
     cluster: (BOTH, ["leader", "follower", "no_jetstream", "import"]),
     leafnodes: (BOTH, ["at_n1", "at_n2", "at_n3", "clustered", "default_domain"]),
-    shared_domain: (BOTH, ["no_jetstream", "extending"]),
+    # nats-server places streams on the leafnode itself, where three replicas do not fit.
+    shared_domain: (OURS, ["no_jetstream", "extending"]),
     gateway: (BOTH, ["far"]),
     operator_mode: (BOTH, ["follower"]),
     separate_roles: (OURS, ["direct"]),

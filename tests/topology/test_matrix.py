@@ -8,18 +8,14 @@ import pytest
 
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
-from tests.topology.layouts import LAYOUTS, shared_domain
+from tests.topology.layouts import LAYOUTS
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
 
 
-def applies(kind, layout, site, scenario):
-    """nats-server 2.15.1 restores nothing through an import, times out on a pull through `default_js_domain`, and does not
-    answer API requests at a leafnode that has the hub's domain but no JetStream."""
-    if kind is ServerKind.OURS:
-        return True
-    unsupported = (site, scenario) in (("import", backup), ("default_domain", pull))
-    return not unsupported and (layout, site) != (shared_domain, "no_jetstream")
+def applies(kind, site, scenario):
+    """nats-server 2.15.1 restores nothing through an import, and a pull through `default_js_domain` times out."""
+    return kind is ServerKind.OURS or (site, scenario) not in (("import", backup), ("default_domain", pull))
 
 
 CELLS = [
@@ -27,7 +23,7 @@ CELLS = [
         kind, layout, site, scenario, id=f"{kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
     for layout, (kinds, sites) in LAYOUTS.items() for kind in kinds for site in sites for scenario in SCENARIOS
-    if applies(kind, layout, site, scenario)
+    if applies(kind, site, scenario)
 ]  # fmt: skip
 
 
