@@ -31,8 +31,9 @@ async def test_sourced_messages_arrive_once_and_in_order(fleet, run):
     """In even runs the connection times out and its bytes are lost. In odd runs it survives and they arrive late."""
     (port,) = free_ports(1)
     times_out = run % 2 == 0
-    start_hub(fleet, {"n1": f'leafnodes {{ listen: "127.0.0.1:{port}", no_advertise: true }}', "n2": "", "n3": ""})
     async with cable_to(port) as cable:
+        listener = f'leafnodes {{ listen: "127.0.0.1:{port}", advertise: "127.0.0.1:{cable.port}" }}'
+        start_hub(fleet, {"n1": listener, "n2": "", "n3": ""})
         link = remotes(f"127.0.0.1:{cable.port}") + FAST_PINGS * times_out
         fleet.start("edge", ACCOUNTS + fleet.jetstream("edge", "domain: edge") + link)
         async with asker_at(fleet["n2"], "app") as hub:
