@@ -212,6 +212,7 @@ async def test_both_sides_show_what_lies_below(kinds: Kinds, authority: Certific
 
 @pytest.mark.parametrize("name", ["tcp", "tls", "tls at once", "ws", "wss"])
 @pytest.mark.parametrize("kind", [ServerKind.OURS, ServerKind.REAL], ids=lambda kind: kind.value)
+@pytest.mark.mixed
 async def test_a_proxy_may_lie_between(kind: ServerKind, name: str, authority: CertificateAuthority) -> None:
     transport = transports(authority)[name]
     async with running_server(ServerKind.OURS, config=hub_config(transport)) as hub, http_proxy("u:p") as proxy:

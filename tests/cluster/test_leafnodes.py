@@ -327,6 +327,7 @@ RIGHTS = """accounts { A { users: [
 
 
 @pytest.mark.parametrize("kind", [ServerKind.OURS, ServerKind.REAL], ids=lambda kind: kind.value)
+@pytest.mark.mixed
 async def test_rights_that_a_reload_changes_hold_for_leaf_nodes_that_are_there(kind: ServerKind) -> None:
     async with running_server(ServerKind.OURS, config=HUB + RIGHTS % ("old", "")) as hub:
         port = leaf_port(hub)

@@ -185,6 +185,7 @@ async def test_two_that_dial_each_other_do_not_flap(kinds: Kinds) -> None:
 
 
 @pytest.mark.parametrize("seed", [ServerKind.OURS, ServerKind.REAL], ids=lambda kind: kind.value)
+@pytest.mark.mixed
 async def test_a_mixed_cluster_is_a_full_mesh_of_pools(seed: ServerKind) -> None:
     kinds = (seed, ServerKind.REAL, ServerKind.OURS, ServerKind.OURS)
     async with AsyncExitStack() as stack:

@@ -218,6 +218,7 @@ async def test_credentials_open_the_route(kinds: Kinds) -> None:
 
 @pytest.mark.parametrize("joiner", [ServerKind.OURS, ServerKind.REAL], ids=lambda kind: kind.value)
 @pytest.mark.parametrize("seed", [ServerKind.OURS, ServerKind.REAL], ids=lambda kind: kind.value)
+@pytest.mark.mixed
 async def test_servers_that_know_only_the_seed_find_each_other(seed: ServerKind, joiner: ServerKind) -> None:
     """Checklist 92."""
     async with running_server(seed, config=cluster_config()) as first:

@@ -26,6 +26,7 @@ async def until_connected(port: int) -> None:
 
 
 @pytest.mark.parametrize("kind", list(ServerKind), ids=lambda kind: kind.value)
+@pytest.mark.mixed
 async def test_a_server_that_takes_connections_is_known_to_the_others(kind: ServerKind) -> None:
     [port] = free_ports(1)
     async with running_server(kind, config=cluster_config()) as seed, trio.open_nursery() as nursery:

@@ -30,6 +30,7 @@ async def beside(cluster: StreamCluster, kind: ServerKind, *, own: str = "") -> 
 
 
 @pytest.mark.parametrize("kind", list(ServerKind), ids=lambda kind: f"from-{kind.value}")
+@pytest.mark.mixed
 async def test_streams_are_used_from_another_cluster(kind: ServerKind, tmp_path: Path) -> None:
     async with stream_cluster(tmp_path, more=gateway_config(name=NEAR)) as cluster, beside(cluster, kind) as js:
         assert (await js.stream("S", num_replicas=3))["cluster"]["name"] == NEAR

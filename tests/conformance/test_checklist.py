@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tests.conftest import REAL_ONLY
-
 HERE = Path(__file__).parent
 CLUSTER = HERE.parent / "cluster"
 CLIENT_LINES = range(1, 70)
@@ -62,10 +60,3 @@ def test_every_line_about_streams_has_a_test() -> None:
     }
     missing = set(JETSTREAM_LINES) - named
     assert not missing, f"no test names these lines of the checklist for streams: {sorted(missing)}"
-
-
-def test_every_exemption_names_an_existing_test() -> None:
-    paths = (*HERE.glob("test_*.py"), *HERE.parent.glob("golden/test_*.py"))
-    sources = "".join(path.read_text() for path in paths)
-    for name in REAL_ONLY:
-        assert f"def {name}(" in sources, f"the table of exemptions names {name}, which does not exist"

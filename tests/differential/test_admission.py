@@ -37,8 +37,6 @@ NKEY = nkeys.public_key(SEED)
 HASH = "$2a$04$BhCc0hDYR1DFXcLSnHAM9efhPEdwJfhbNyejm2pBzrEPNbYnA5hJ6"  # of "pw"
 DEADLINE_S = 10.0
 
-pytestmark = pytest.mark.real
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:

@@ -20,8 +20,6 @@ from services.shared.config.load import load_options
 from tests.kit.config_tables import FILE, TABLES, Row, rows, tls_files
 from tests.kit.servers import find_real_server
 
-pytestmark = pytest.mark.real
-
 AT_ONCE = 2
 DEADLINE_S = 60
 _PLACE = re.compile(r"^[\w./]+:\d+:\d+: ")

@@ -43,7 +43,6 @@ async def _reload(row: ReloadRow) -> tuple[tuple[str, ...], str]:
     return tuple(told), _WEBSOCKET_PORT.sub("{127.0.0.1 -1 ", refused[0]) if refused else ""
 
 
-@pytest.mark.real
 async def test_the_real_server_logs_what_the_table_says() -> None:
     surprises: list[str] = []
     places = trio.CapacityLimiter(AT_ONCE)

@@ -12,8 +12,6 @@ from tests.kit.jetstream import JETSTREAM, Asker, Row, rows
 from tests.kit.rawclient import raw_client
 from tests.kit.servers import ServerKind, running_server
 
-pytestmark = pytest.mark.real
-
 _VARYING = re.compile(
     r'"\d{4}-\d\d-\d\dT[\d:.]+Z"'  # times, but for that of no time at all
     r'|(?<="pause_remaining":)\d+'

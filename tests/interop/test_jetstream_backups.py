@@ -12,7 +12,6 @@ from tests.kit.rawclient import raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 from tests.kit.tools import Tool
 
-pytestmark = pytest.mark.real
 MESSAGES = 300
 BODY = "x" * 1000
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from tests.kit.clusters import client_of
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import Asker
@@ -14,7 +12,6 @@ from tests.kit.rawclient import raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 from tests.kit.sysclient import system_client
 
-pytestmark = pytest.mark.real
 CONFIG = """
 server_name: n1
 jetstream { store_dir: $FOLDER/js, max_file: 1G, max_mem: 1G }

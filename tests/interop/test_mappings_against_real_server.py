@@ -19,8 +19,6 @@ from tests.kit.subject_tables import cell_items, table_rows
 
 pytestmark = pytest.mark.real
 
-pytestmark = pytest.mark.real
-
 ROUNDS = 400
 # Five standard deviations of a share of one half among ROUNDS, in percent.
 TOLERANCE = 100 * 5 * (0.25 / ROUNDS) ** 0.5

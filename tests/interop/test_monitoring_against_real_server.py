@@ -16,8 +16,6 @@ from tests.kit.monitoring import get
 from tests.kit.rawclient import RawClient, open_connection, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
-pytestmark = pytest.mark.real
-
 CONFIG = """
 server_name: same
 server_tags: ["az:1", "disk:ssd"]

@@ -21,8 +21,6 @@ from tests.kit.servers import Server, ServerKind, running_server
 from tests.kit.topologies import SYSTEM, Servers, cluster, gateways
 from tests.kit.wsclient import websocket_client
 
-pytestmark = pytest.mark.real
-
 Topology = Callable[[ServerKind], AbstractAsyncContextManager[Servers]]
 
 PAGES = (

@@ -11,8 +11,6 @@ from tests.kit.clusters import client_of
 from tests.kit.json_shape import differences
 from tests.kit.servers import ServerKind
 
-pytestmark = pytest.mark.real
-
 PLAIN = ("STATSZ", "VARZ", "JSZ", "HEALTHZ", "RAFTZ")
 WITH_OPTIONS = ("CONNZ", "SUBSZ", "ROUTEZ", "LEAFZ", "GATEWAYZ", "ACCOUNTZ")
 OPTIONS = (

@@ -275,7 +275,6 @@ def write_certificate(folder: Path) -> None:
     )
 
 
-@pytest.mark.real
 @pytest.mark.parametrize(
     "data",
     [
@@ -317,7 +316,6 @@ def test_accepted_upgrades_get_the_same_answer(plain: Pair, data: bytes) -> None
     assert isinstance(UpgradeMachine(plain.rules).receive(data), Accepted)
 
 
-@pytest.mark.real
 @pytest.mark.parametrize(
     "data",
     [
@@ -356,7 +354,6 @@ def test_refused_upgrades_get_the_same_answer(plain: Pair, data: bytes) -> None:
     plain.check(data)
 
 
-@pytest.mark.real
 @pytest.mark.parametrize(
     "data",
     [
@@ -397,7 +394,6 @@ def test_what_is_not_http_gets_the_same_status(plain: Pair, data: bytes) -> None
     plain.check_status(data)
 
 
-@pytest.mark.real
 @pytest.mark.parametrize(
     "target",
     [
@@ -421,7 +417,6 @@ def test_paths_select_the_same_protocol(everything_on: Pair, target: str, no_mas
     everything_on.check(request(f"GET {target} HTTP/1.1", Nats_No_Masking=no_masking))
 
 
-@pytest.mark.real
 def test_mqtt_is_confirmed_whatever_subprotocol_was_offered(everything_on: Pair) -> None:
     everything_on.check(request("GET /mqtt HTTP/1.1", Sec_WebSocket_Protocol="foo"))
     everything_on.check(request("POST /mqtt HTTP/1.1"))
@@ -463,7 +458,6 @@ ORIGINS = [
 ]
 
 
-@pytest.mark.real
 @pytest.mark.parametrize("origin", ORIGINS)
 def test_listed_origins_are_judged_alike(listed: Pair, origin: str) -> None:
     listed.check(request(Origin=origin))
@@ -473,20 +467,17 @@ def test_listed_origins_are_judged_alike(listed: Pair, origin: str) -> None:
     listed.check(request(Origin=[origin, "http://a.com"]))
 
 
-@pytest.mark.real
 @pytest.mark.parametrize("origin", ORIGINS)
 @pytest.mark.parametrize("host", ["h", "H:80", "h:8080", "[::1]", "h:", "h:x", "h:443", "a.com"])
 def test_same_origin_is_judged_alike(same_origin: Pair, host: str, origin: str) -> None:
     same_origin.check(request(Origin=origin, Host=host))
 
 
-@pytest.mark.real
 def test_the_absolute_form_names_the_host_for_both(same_origin: Pair) -> None:
     same_origin.check(request("GET http://a.com/ HTTP/1.1", Origin="http://a.com"))
     same_origin.check(request("GET http://a.com/ HTTP/1.1", Origin="http://h"))
 
 
-@pytest.mark.real
 @pytest.mark.parametrize("origin", ["https://h", "https://h:443", "http://h", "http://h:443", "https://h:8080"])
 @pytest.mark.parametrize("host", ["h", "h:443", "h:80", "h:8080"])
 def test_same_origin_over_tls_is_judged_alike(secured: Pair, host: str, origin: str) -> None:
@@ -513,7 +504,6 @@ DIFFERENCES = [
 ]
 
 
-@pytest.mark.real
 @pytest.mark.parametrize(("data", "theirs", "ours"), DIFFERENCES)
 def test_known_differences_are_still_so(plain: Pair, data: bytes, theirs: str, ours: str) -> None:
     real, own = plain.real.answer(data), Answer.of(our_response(plain.rules, data))
