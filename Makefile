@@ -67,7 +67,9 @@ oracle: check-test-prerequisites build tools ## Check the tests' expectations ag
 
 faults: check-test-prerequisites build tools ## What J1 to J17 promise while nodes fail, in minutes. CYCLES=20 goes on longer
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or edge_outage or large_objects"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-groups -- --runs $$(($(CYCLES) * 100))
+	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-groups -- --operator 1 --runs 10000
 
 lint: check-test-prerequisites build ## Format, lint, import contracts, rules of the repository
 	.ci/stages lint clippy

@@ -21,6 +21,8 @@ Usage: natsfleet COMMAND [FLAGS]
   resolver [FLAGS]  run only the account resolver of a node
   monitor [FLAGS]   run only the monitor of a node
   status [DIR ...]  say which roles serve, by the readiness records in DIR (default ./data); exit code 0 if all do
+  store inspect|verify|export DIR
+                    read the JetStream store of a stopped node; `natsfleet store --help` has the details
   version           print the versions
 
 FLAGS are nats-server's; `natsfleet server --help` lists them.
@@ -53,6 +55,10 @@ def main(arguments: list[str] | None = None) -> int:
             from services.cli.status import print_status
 
             return print_status(flags, temporary=os.environ.get("TMPDIR", "/tmp"))
+        case "store":
+            from services.cli.store import run_store
+
+            return run_store(flags)
         case "version" | "--version" | "-v":
             print(f"{PRODUCT} {PRODUCT_VERSION}, compatible with {SERVER_PROGRAM} {COMPATIBLE_RELEASE}")
             return 0
@@ -74,8 +80,10 @@ def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = Fal
 
     from services.cli.ahead import expects_node, fork_ahead
     from services.shared.runtime import garbage
+    from services.shared.runtime.resource_limits import raise_descriptor_limit
 
     garbage.hold_off()
+    raise_descriptor_limit()
     # Before anything else is imported: every millisecond here is one later for the first client.
     ahead = fork_ahead(role or "router") if expects_node(flags) else {}
 

@@ -12,6 +12,7 @@ from typing import Any
 from services.jetstream_node.configs import Config
 from services.jetstream_node.meta.machine import Change, StreamRow
 from services.jetstream_node.streams.config import stream_config
+from services.jetstream_node.streams.subject_index import SubjectIndex
 from services.shared.config.options.accounts import AccountJetStream
 
 
@@ -70,7 +71,7 @@ class Stream:
 class Account:
     """An account, with the streams that it has. `limits` is None where it may have none."""
 
-    __slots__ = ("errors", "is_system", "limits", "name", "number", "requests", "streams")
+    __slots__ = ("errors", "is_system", "limits", "name", "number", "requests", "streams", "subjects")
 
     def __init__(self, name: str, number: int, *, is_system: bool, limits: AccountJetStream | None) -> None:
         self.name = name
@@ -78,8 +79,13 @@ class Account:
         self.is_system = is_system
         self.limits = limits
         self.streams: dict[str, Stream] = {}
+        self.subjects = SubjectIndex()
         self.requests = 0
         self.errors = 0
+
+    def rivals(self, config: Config) -> list[Config]:
+        """The configurations of the streams whose subjects may overlap with those of a new one."""
+        return [self.streams[name].config for name in self.subjects.candidates(config["subjects"])]
 
     def reserved(self, storage: str) -> int:
         """Bytes that streams of this kind of storage may take on all nodes together, where they say so."""
@@ -109,6 +115,8 @@ class Books:
         if account is None or row is None:
             return
         name = row.config["name"]
+        if name in account.streams:
+            account.subjects.remove(name, account.streams[name].config["subjects"])
         if change.after is None:
             account.streams.pop(name, None)
             self.by_group.pop(row.group, None)
@@ -117,6 +125,8 @@ class Books:
         else:
             stream = account.streams[name] = Stream(row)
             self.by_group[row.group] = account, stream
+        if name in account.streams:
+            account.subjects.add(name, account.streams[name].config["subjects"])
 
 
 def limits_shown(limits: AccountJetStream) -> dict[str, Any]:

@@ -63,6 +63,26 @@ def domain_leader_elected(cluster: Mapping[str, Any]) -> Advisory:
     )  # fmt: skip
 
 
+def stream_recovered(account: str, stream: str, *, server: str, last: int) -> Advisory:
+    """A stream resumes from the copy on `server` after a lost quorum. Entries after Raft index `last` may be lost."""
+    return Advisory(
+        subject=f"{_PREFIX}.STREAM.RECOVERED.{stream}", kind="stream_recovered", account=account,
+        members={"stream": stream, "server": server, "last_index": last},
+    )  # fmt: skip
+
+
+def meta_recovered(*, server: str, last: int) -> Advisory:
+    """The same for the meta group."""
+    return Advisory(
+        subject=f"{_PREFIX}.DOMAIN.RECOVERED", kind="domain_recovered", members={"server": server, "last_index": last}
+    )
+
+
+def meta_rescue(members: Mapping[str, str | int]) -> Advisory:
+    """A server has accepted `META.RESCUE`."""
+    return Advisory(subject=f"{_PREFIX}.SERVER.META_RESCUE", kind="meta_rescue", members=members)
+
+
 def _members(cluster: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     """The leader and the others, by name."""
     found = list(cluster["replicas"])

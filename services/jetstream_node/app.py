@@ -14,6 +14,7 @@ from services.jetstream_node.standing_by_loop import stand_by
 from services.shared.runtime.control import ControlChannel, Failed
 from services.shared.runtime.durable_file import DamagedFileError
 from services.shared.runtime.held_directory import DirectoryHeldError
+from services.shared.runtime.resource_limits import memory_bytes
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Level, Logger
 
@@ -31,7 +32,7 @@ def run(plan: RolePlan) -> int:
             name=plan.identity.server_name or plan.identity.server_id,
             seed=int.from_bytes(os.urandom(SEED_BYTES)),
             draw=os.urandom,
-            machine_bytes=os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
+            machine_bytes=memory_bytes(),
             temporary=os.environ.get("TMPDIR", "/tmp"),
         )
     except LockedError as locked:
@@ -46,8 +47,7 @@ def run(plan: RolePlan) -> int:
         else:
             log.fatal(text)
         return 1
-    trio.run(Serving(plan, channel, foundation).serve)
-    return 0
+    return trio.run(Serving(plan, channel, foundation).serve)
 
 
 def _log(plan: RolePlan, channel: ControlChannel | None) -> Logger:

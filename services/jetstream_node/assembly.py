@@ -12,6 +12,7 @@ from services.jetstream_node.answers_loop import Answers
 from services.jetstream_node.api.cluster_calls import ClusterCalls
 from services.jetstream_node.api.consumer_calls import ConsumerCalls
 from services.jetstream_node.api.desk import Desk
+from services.jetstream_node.api.rescue_call import RescueCall
 from services.jetstream_node.api.stream_calls import StreamCalls
 from services.jetstream_node.api_loop import REQUEST_TAG, ApiLoop
 from services.jetstream_node.assigning import Assigning
@@ -21,6 +22,7 @@ from services.jetstream_node.colleagues_loop import Colleagues
 from services.jetstream_node.copying.copying_loop import Copying
 from services.jetstream_node.errands import Errands
 from services.jetstream_node.foundation import Foundation, cluster_subjects
+from services.jetstream_node.health_loop import Health
 from services.jetstream_node.hosting.hosting_loop import Hosting
 from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.leaders_loop import Leaders
@@ -39,8 +41,10 @@ from services.jetstream_node.system_loop import SystemLoop
 from services.jetstream_node.views import jsz
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
+from services.shared.engine.operations import Incident
 from services.shared.engine.streams import META, PACKET
 from services.shared.member.server_info import server_info
+from services.shared.records.record import replace
 from services.shared.runtime.role_plan import Identity
 from services.shared.wire.internal_subjects import HELLO
 
@@ -61,7 +65,7 @@ class Assembly:
         self, foundation: Foundation, options: Options, settings: JetStreamOptions, *, identity: Identity,
         accounts: dict[int, Account], cluster: str, publish: Callable[[int, bytes, bytes, bytes], None],
         tell: Callable[[int, Advisory], None], expected: Callable[[], int], turns: AbstractAsyncContextManager[Any],
-        alone: bool,
+        alone: bool, now: Callable[[], str] = str,
     ) -> None:  # fmt: skip
         thread, log, domain = foundation.thread, foundation.log, settings.domain
         name = identity.server_name
@@ -93,7 +97,7 @@ class Assembly:
         self.lifecycle = Lifecycle(self.keeping, domain=domain, copying=self.copying, tell=tell)
         self.hosting = Hosting(
             self.streams.machine, self.books, self.keeping, lifecycle=self.lifecycle, leaders=self.leaders,
-            settled=self._settled, headed=self._headed, catch_up=self.catch_up, log=log,
+            settled=self._settled, headed=self._headed, catch_up=self.catch_up, leader_term=self._leader_term, log=log,
         )  # fmt: skip
         own = Hello(
             number=thread.me[0], life=thread.me[1], start=self.keeping.origin, name=name or identity.server_id,
@@ -117,14 +121,20 @@ class Assembly:
         self.colleagues = Colleagues(
             self.answers, errands, leaders=self.leaders, streams=self.streams, hosting=self.hosting,
             system=self.account, publish=self.say, present=lambda: [hello.number for hello in self.nodes.present()],
-            subjects=self._subjects,
+            subjects=self._subjects, meta_id=lambda: foundation.file.meta_id,
         )  # fmt: skip
         self.assigning = Assigning(
             self.streams, self.nodes, self.colleagues, books=self.books, tell=tell, alone=alone,
-            unique_tag=settings.unique_tag,
+            unique_tag=settings.unique_tag, leaders=self.leaders,
         )  # fmt: skip
         self.nodes.begin = self._lead_all
         self.nodes.on_new = self._watch_node
+        self.nodes.on_conflict = self.hosting.suspend
+        self._foundation = foundation
+        self._turns = turns
+        self._now = now
+        self.halt: Callable[[str], None] = log.error
+        """Ends the role for good, with this reason."""
         self.capacity = Capacity(
             accounts.values(), memory_bytes=foundation.memory_bytes, file_bytes=foundation.file_bytes,
             limits=settings.limits, alone=alone,
@@ -142,12 +152,16 @@ class Assembly:
         )  # fmt: skip
         self.desk = Desk(
             self._stream_calls, self._consumer_calls, self._cluster_calls, colleagues=self.colleagues, domain=domain,
-            alone=alone,
+            rescue=RescueCall(self.keeping, self.nodes, tell=tell, log=log), alone=alone,
         )  # fmt: skip
         self._responsibility = Responsibility(self.keeping, self.leaders, self.hosting, self.nodes)
         self.api = ApiLoop(
             self.desk, accounts, self._responsibility,
             publish=self._answer, tell=tell, domain=domain, server=own.name, handoff_subject=self._subjects.handoff, log=log,
+        )  # fmt: skip
+        self.health = Health(
+            self.keeping, self.books, hosting=self.hosting, nodes=self.nodes, showing=showing, tell=tell,
+            directory=foundation.directory, log=log,
         )  # fmt: skip
         self.system = SystemLoop(
             foundation.engine, accounts, self.keeping,
@@ -155,15 +169,22 @@ class Assembly:
                 server_id=identity.server_id, leader=own.name, settings=settings,
                 store_dir=foundation.directory, memory_bytes=foundation.memory_bytes, file_bytes=foundation.file_bytes,
             ),
-            showing=showing, leaders=self.leaders, size=lambda: len(self.streams.machine.nodes),
-            info=server_info(options, identity), failure=lambda: self.keeping.failure,
+            showing=showing, leaders=self.leaders, nodes=lambda: self.streams.machine.nodes,
+            info=server_info(options, identity), health=self.health,
         )  # fmt: skip
         self.notes = Notes(self.books, self.lifecycle, self.copying, tell=tell, log=log)
+        self.follow(settings)
 
     def follow(self, settings: JetStreamOptions) -> None:
-        """A reload changed what requests are judged by."""
+        """Applies the settings that a reload may change."""
         self._stream_calls.options = self._consumer_calls.options = self._cluster_calls.options = settings
         self.capacity.limits = settings.limits
+        memory_bytes = settings.max_memory_bytes if settings.max_memory_bytes >= 0 else self._foundation.memory_bytes
+        file_bytes = settings.max_file_bytes if settings.max_file_bytes >= 0 else self._foundation.file_bytes
+        self.capacity.memory_bytes, self.capacity.file_bytes = memory_bytes, file_bytes
+        self.nodes.roster.own = replace(self.nodes.roster.own, memory_bytes=memory_bytes, file_bytes=file_bytes)
+        self.system.follow(settings, memory_bytes=memory_bytes, file_bytes=file_bytes)
+        self._foundation.thread.allow(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
 
     def listen_to_nodes(self) -> None:
         """Hears the other nodes from now on."""
@@ -231,6 +252,20 @@ class Assembly:
         if group != META:
             self.hosting.take_members(group, order)
 
+    def take_incident(self, group: int, incident: Incident) -> None:
+        """See `Listener`."""
+        match incident.what:
+            case "checkpoint_wanted":
+                self.streams.store()
+            case "diverged":
+                self.nodes.has_diverged = True
+            case "unknown_format":
+                self.halt(
+                    f"JetStream entry {incident.index} of group {group} has an unknown format version; upgrade this node"
+                )
+            case _:
+                self.health.report(group, incident)
+
     def take_note(self, group: int, note: Mapping[str, Any]) -> None:
         """See `Listener`. All who have a stream notice the same: its leader tells."""
         if self.leaders.is_me(group):
@@ -239,6 +274,7 @@ class Assembly:
     def _follow(self, change: Change) -> None:
         self.books.follow(change)
         self.hosting.follow(change)
+        self.nodes.note_data()
 
     async def _headed(self, account: Account, stream: Stream, consumers: Collection[Consumer], leads: bool) -> None:
         """See `Hosting`. Who leads no longer has something to tell only where too few are left to choose another one."""
@@ -254,9 +290,12 @@ class Assembly:
     async def _lead_all(self) -> None:
         """This node leads all others from now on."""
         await self.assigning.abandon_backups(self.keeping.origin)
+        for number in list(self.streams.machine.removed):
+            async with self._turns:
+                await self.assigning.evacuate(number, gone=True, now=self._now())
         if self._showing.around is not None and self.account is not None:
             view = await self.keeping.group_view(META)
-            cluster = meta_cluster(self._showing.around, view, size=len(self.streams.machine.nodes))
+            cluster = meta_cluster(self._showing.around, view, nodes=self.streams.machine.nodes)
             if "leader" in cluster:
                 self._tell(self.account.number, domain_leader_elected(cluster))
 
@@ -264,6 +303,10 @@ class Assembly:
         """Ends when this node has followed all that was committed before. Raises Refusal when nobody leads all nodes."""
         await self.colleagues.commit({"nothing": {}})
         self._responsibility.informed.set()
+
+    async def _leader_term(self, group: int) -> int:
+        term: int = (await self.colleagues.of_leader(group, {"term": {}}))["term"]
+        return term
 
     async def _settled(self, row: StreamRow) -> None:
         about: Mapping[str, Any] = {"account": row.account, "name": row.config["name"], "order": row.order}

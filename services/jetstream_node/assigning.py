@@ -13,11 +13,14 @@ from services.jetstream_node.accounts import Account, Books, Stream
 from services.jetstream_node.advisories import Advisory
 from services.jetstream_node.colleagues_loop import Colleagues
 from services.jetstream_node.configs import Config
+from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.nodes.nodes_loop import Nodes
 from services.jetstream_node.nodes.placement import Candidate, place
 from services.jetstream_node.refusals import UNUSABLE, Refusal
 from services.jetstream_node.streams.config import shown_stream
+from services.shared.engine.operations import epoch
+from services.shared.engine.streams import META
 
 Shown = dict[str, Any]
 
@@ -25,13 +28,14 @@ Shown = dict[str, Any]
 class Assigning:
     """See the module documentation. `tell` publishes an advisory in an account; `alone`: there is no other node."""
 
-    __slots__ = ("_alone", "_books", "_colleagues", "_nodes", "_streams", "_tell", "_unique_tag")
+    __slots__ = ("_alone", "_books", "_colleagues", "_leaders", "_nodes", "_streams", "_tell", "_unique_tag")
 
     def __init__(
-        self, streams: StreamList, nodes: Nodes, colleagues: Colleagues, *, books: Books,
+        self, streams: StreamList, nodes: Nodes, colleagues: Colleagues, *, books: Books, leaders: Leaders,
         tell: Callable[[int, Advisory], None], alone: bool, unique_tag: str,
     ) -> None:  # fmt: skip
         self._books = books
+        self._leaders = leaders
         self._streams = streams
         self._nodes = nodes
         self._colleagues = colleagues
@@ -41,6 +45,8 @@ class Assigning:
 
     async def create(self, account: Account, config: Config, *, created: str, filling: int = 0) -> Stream:
         """Makes a stream. It serves as soon as its nodes have agreed on a leader."""
+        if (current := epoch(self._leaders.term(META))) > self._streams.machine.epoch:
+            await self._streams.commit({"nothing": {"epoch": current}})
         peers = self.place(config)
         about = {
             "account": account.name, "config": shown_stream(config), "created": created, "peers": peers,
@@ -106,7 +112,8 @@ class Assigning:
     async def evacuate(self, number: int, *, gone: bool, now: str) -> None:
         """Has other nodes take over the streams of one, which may be `gone` for good. What cannot move stays with it."""
         for account, stream in list(self._books.by_group.values()):
-            if number not in stream.row.peers or not self.has_majority(stream):
+            has_survivor = gone and any(host not in self._streams.machine.removed for host in stream.row.hosts)
+            if number not in stream.row.peers or not (has_survivor or self.has_majority(stream)):
                 continue
             try:
                 peers = self.replace(stream, number)

@@ -39,11 +39,13 @@ class Capacity:
         if largest > 0 and not 0 < wanted <= largest:
             raise Refusal(10122)
         more = _reserved(config) - (_reserved(instead_of.config) if instead_of is not None else 0)
+        if more <= 0:
+            return
         own = limits.max_memory_bytes if in_memory else limits.max_file_bytes
         all_bytes = self.memory_bytes if in_memory else self.file_bytes
         taken = sum(other.reserved(storage) for other in self._accounts)
         too_much_here = self._alone and all_bytes < taken + more
-        if more > 0 and (0 <= own < account.reserved(storage) + more or too_much_here):
+        if 0 <= own < account.reserved(storage) + more or too_much_here:
             raise Refusal(10028 if in_memory else 10047)
 
     def check_consumer(self, account: Account, stream: Stream, name: str) -> None:

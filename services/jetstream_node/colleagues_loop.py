@@ -42,6 +42,7 @@ class Colleagues:
     def __init__(
         self, answers: Answers, errands: Errands, *, leaders: Leaders, streams: StreamList, hosting: Hosting,
         system: Account | None, publish: Publish, present: Callable[[], Collection[int]], subjects: ClusterSubjects,
+        meta_id: Callable[[], int],
     ) -> None:  # fmt: skip
         self._answers = answers
         self._errands = errands
@@ -50,6 +51,7 @@ class Colleagues:
         self._hosting = hosting
         self._system = system
         self._subjects = subjects
+        self._meta_id = meta_id
         self._publish = publish
         self._present = present
         self._questions = 0
@@ -113,7 +115,7 @@ class Colleagues:
     ) -> list[dict[str, Any]]:  # fmt: skip
         if self._system is None or count <= 0:
             return []
-        body = compact(question | {"from": self._leaders.me}) + b"\n" + data
+        body = compact(question | {"from": self._leaders.me, "meta_id": self._meta_id()}) + b"\n" + data
         found = await self._answers.ask(
             self._system.number,
             self._subjects.rpc,
@@ -137,7 +139,7 @@ class Colleagues:
         try:
             text, _, data = body.partition(b"\n")
             question = json.loads(text)
-            if question.get("from") == self._leaders.me:
+            if question.get("from") == self._leaders.me or question["meta_id"] != self._meta_id():
                 return
             await self._streams.reached(question["at"], within_s=PATIENCE_S)
             answer = await self._answer_to(question, data)

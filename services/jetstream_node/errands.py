@@ -4,6 +4,7 @@ An errand is a JSON object with one member:
 
     {"describe": {"now", "versions"}}   what answers say of a stream
     {"usage": {}}                       what it takes
+    {"term": {}}                        its Raft term
     {"consumers": {}}                   the configurations of its consumers, by name
     {"order": {..}}                     an order to the stream (`Keeping.order`)
     {"restore": {}}                     messages of a backup, which come behind the errand
@@ -47,6 +48,8 @@ class Errands:
                 return {"index": self._streams.machine.applied}
             case {"order": order}:
                 return await self._keeping.order(group, order)
+            case {"term": _}:
+                return {"term": (await self._keeping.group_view(group))["term"]}
             case {"restore": _}:
                 return {"taken": await self._keeping.restore(group, data)}
         found = self._books.by_group.get(group)

@@ -3,38 +3,38 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
-from urllib.parse import quote
 
-from services.jetstream_node.file_keys import FileKeys
+from services.jetstream_node.file_keys import FileKeys, LockedError
 from services.jetstream_node.key_files import read_keys
+from services.jetstream_node.meta.list_loop import read_list
+from services.jetstream_node.nodes.meta_identity import new_meta_id
 from services.jetstream_node.nodes.node_file import NodeFile
+from services.jetstream_node.store_directory import check_foreign_streams, hold_store, hold_temporary, usable_bytes
 from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import Forwarding
+from services.shared.engine.operations import SetMetaId
 from services.shared.engine.streams import Room, StreamThread
 from services.shared.member.accounts import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
 from services.shared.member.cluster_face import shown_cluster
 from services.shared.member.engine_limits import engine_limits
 from services.shared.records.record import record
-from services.shared.runtime.held_directory import DirectoryHeldError, hold_directory
+from services.shared.runtime.durable_file import DamagedFileError
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
 
-DIRECTORY: Final = "jetstream"
-HELD_S: Final = 5.0
-"""How long to wait for a server that ends and has the directory still."""
-TEMPORARY_HELD_S: Final = 0.5
 SHARE: Final = 0.75
-"""How much of the machine's memory and of the free disk streams may take where nothing is configured."""
+"""How much of the memory and of the disk streams may take where nothing is configured."""
 
 
 @record
 class Foundation:
     """The parts that need no event loop. `directory` is where everything of streams is, `file` what this node is there.
 
-    While the descriptor `held` is open no other server uses the directory.
+    While the descriptor `held` is open no other server uses the directory. `memory_bytes` and `file_bytes` are the default
+    limits.
     """
 
     log: Logger
@@ -60,25 +60,31 @@ def lay_foundation(
     settings = options.jetstream
     assert settings is not None, "the role is only started for streams"
     if options.store_dir:
-        directory, held = _own_directory(options.store_dir, name=options.server_name)
+        directory, held = hold_store(options.store_dir, name=options.server_name)
     else:
         log.warn("Temporary storage directory used, data could be lost on system reboot")
-        directory, held = _free_directory(os.path.join(temporary, "nats"), name=options.server_name)
+        directory, held = hold_temporary(os.path.join(temporary, "nats"), name=options.server_name)
+    check_foreign_streams(directory, is_configured=bool(options.store_dir), report=log.error)
+    disk_bytes = usable_bytes(directory)
     numbers = AccountNumbers()
     # "routes" makes the engine advertise its subscriptions, which it does to the router alone.
     limits = engine_limits(options, memory_bytes=machine_bytes) | {"routes": True, "gateways": False, "siblings": False}
     engine = Forwarding(limits, seed=seed, crew=0)
     name_accounts(engine, options, numbers)
     system, has_others = system_account(options), shown_cluster(options) is not None
-    keys = read_keys(directory, settings, has_others=has_others, warn=log.warn, draw=draw)
-    file = NodeFile(directory, name=name, has_others=has_others, keys=keys, warn=log.warn)
+    keys = read_keys(directory, settings, has_others=has_others, warn=log.error, draw=draw)
+    with suppress(DamagedFileError, LockedError):  # handled when the list is loaded
+        read_list(directory, keys)
+    file = NodeFile(directory, name=name, has_others=has_others, keys=keys, warn=log.error)
+    if not has_others:
+        file.stand_alone(new_meta_id(draw))
     thread = StreamThread(
         engine, directory=directory, sync_interval_ns=settings.sync_interval_ns, node=file.number,
         system_account=numbers.number(system or SYSTEM_ACCOUNT), raft_prefix=cluster_subjects(options).raft_prefix,
         room=Room(bytes_max=settings.max_buffered_bytes or None, messages_max=settings.max_buffered_messages or None),
         keys=[(key.id, key.cipher, key.secret) for key in keys.keys],
     )  # fmt: skip
-    free = shutil.disk_usage(directory).free
+    thread.operate(SetMetaId(file.meta_id))
     return Foundation(
         log=log,
         engine=engine,
@@ -87,8 +93,8 @@ def lay_foundation(
         directory=directory,
         file=file,
         keys=keys,
-        memory_bytes=settings.max_memory_bytes if settings.max_memory_bytes >= 0 else int(machine_bytes * SHARE),
-        file_bytes=settings.max_file_bytes if settings.max_file_bytes >= 0 else int(free * SHARE),
+        memory_bytes=int(machine_bytes * SHARE),
+        file_bytes=int(disk_bytes * SHARE),
         held=held,
     )
 
@@ -104,31 +110,3 @@ def cluster_subjects(options: Options) -> ClusterSubjects:
     """The internal subjects of this node's JetStream cluster."""
     cluster = shown_cluster(options)
     return ClusterSubjects(cluster=cluster.name if cluster is not None else "", domain=options.js_domain.name)
-
-
-def _free_directory(store_dir: str, *, name: str) -> tuple[str, int]:
-    """The first directory that nobody uses, for servers that were not told where to keep streams; what holds it."""
-    usual = path = os.path.join(store_dir, DIRECTORY)
-    number = 1
-    while True:
-        try:
-            return path, hold_directory(path, holder=name, within_s=TEMPORARY_HELD_S)
-        except DirectoryHeldError:
-            number += 1
-            path = f"{usual}-{number}"
-
-
-def _own_directory(store_dir: str, *, name: str) -> tuple[str, int]:
-    """The directory of this server, and what holds it.
-
-    Servers with names may share a storage directory: who finds it in use gets one of its own beside, and keeps that.
-    """
-    usual = os.path.join(store_dir, DIRECTORY)
-    own = f"{usual}-{quote(name, safe='')}" if name else usual
-    if not os.path.isdir(own) or own == usual:
-        try:
-            return usual, hold_directory(usual, holder=name, within_s=HELD_S)
-        except DirectoryHeldError as held:
-            if not name or held.holder in ("", name):
-                raise
-    return own, hold_directory(own, holder=name, within_s=HELD_S)

@@ -7,6 +7,7 @@ from typing import Any, Protocol
 
 from services.jetstream_node.meta.machine import StreamRow
 from services.jetstream_node.subjects import Wanted
+from services.shared.engine.operations import Operation
 
 
 class Keeping(Protocol):
@@ -23,6 +24,12 @@ class Keeping(Protocol):
 
     async def view(self, group: int, question: Mapping[str, Any]) -> dict[str, Any]:
         """Asks a stream something."""
+
+    async def operate(self, operation: Operation) -> Mapping[str, Any]:
+        """Carries out an operation about health or recovery."""
+
+    def instruct(self, operation: Operation) -> None:
+        """The same without waiting, for operations that cannot fail."""
 
     async def group_view(self, group: int) -> dict[str, Any]:
         """How a group looks from here."""

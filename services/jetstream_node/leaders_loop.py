@@ -69,6 +69,10 @@ class Leaders:
         leader = self._leaders.get(group, (0, 0))[0]
         return 0 if leader in self._away else leader
 
+    def term(self, group: int) -> int:
+        """The Raft term as of the last change of role."""
+        return self._terms.get(group, 0)
+
     def since_ns(self, group: int) -> int:
         """When that began, by the wall clock."""
         return self._leaders.get(group, (0, 0))[1]

@@ -51,6 +51,10 @@ class Responsibility:
 
     async def is_here(self, account: Account, call: Call, words: tuple[str, ...]) -> bool:
         """Whether this node answers. Raises Refusal for what nobody can answer now."""
+        if call.pattern == "META.RESCUE":
+            return True
+        if self._nodes.conflict:
+            raise Refusal(10008, self._nodes.conflict)
         with trio.move_on_after(PATIENCE_S) as waiting:
             await self.informed.wait()
         if waiting.cancelled_caught:

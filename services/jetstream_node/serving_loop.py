@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import random
 import time
 from contextlib import suppress
@@ -17,11 +18,13 @@ from services.jetstream_node.api_loop import REQUEST_TAG
 from services.jetstream_node.assembly import ASK_TAG, HELLO_TAG, Assembly
 from services.jetstream_node.backup.backup_loop import BACKUP_TAG
 from services.jetstream_node.foundation import Foundation, name_accounts
+from services.jetstream_node.nodes.meta_identity import UNKNOWN
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.router_link_loop import RouterLink
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.operations import LeaveMeta
 from services.shared.engine.streams import META
 from services.shared.member.account_relay import AccountRelay
 from services.shared.member.accounts import account_limits, system_account
@@ -93,9 +96,14 @@ class Serving:
             foundation, options, self.settings, identity=plan.identity, accounts=self.accounts,
             cluster=cluster.name if cluster is not None else "", publish=self._publish, tell=self._tell,
             expected=lambda: self.router.info.expected_nodes, turns=trio.Lock(), alone=self.alone,
+            now=lambda: rfc3339(time.time_ns()),
         )  # fmt: skip
         self.parts.notes.retire = lambda *about: self.nursery.start_soon(self._retire, *about)
-        self.parts.system.has_meta_leader = self._has_meta_leader
+        self.parts.health.reaches_meta_leader = self._has_meta_leader
+        self.parts.nodes.rejoin = self._rejoin
+        self.parts.halt = self._halt
+        self._file = foundation.file
+        self._exit_code = 0
         self._resolver: AccountRelay | None = None
         if plan.is_separate and options.operators.finds_accounts and channel is not None and system is not None:
             self._resolver = AccountRelay(plan, channel, self.engine, account=self.numbers.number(system))
@@ -104,18 +112,18 @@ class Serving:
         self._extends_hub = dials_hubs and options.js_domain.extension_hint == "will_extend"
         self._defers_to_hub: bool | None = None
 
-    async def serve(self) -> None:
-        """Runs the loops until the supervisor says stop or is gone."""
+    async def serve(self) -> int:
+        """Runs the loops until the supervisor says stop or is gone; returns the exit code."""
         parts = self.parts
         try:
             # Who has lost its log follows all entries again.
             has_others = not self.alone
             parts.streams.load(
-                anew=has_others and not self.thread.knows_meta, has_others=has_others, warn=self.log.warn
+                anew=has_others and not self.thread.knows_meta, has_others=has_others, warn=self.log.error
             )
         except (OSError, ValueError, DamagedFileError) as error:
             self._fail(f"Can't start JetStream: {error}")
-            return
+            return 1
         async with trio.open_nursery() as nursery:
             self.nursery = nursery
             nursery.start_soon(parts.keeping.run, parts, name="streams")
@@ -124,6 +132,7 @@ class Serving:
                 await nursery.start(loop.run)
             parts.listen_to_nodes()
             nursery.start_soon(parts.nodes.run, name="nodes")
+            nursery.start_soon(parts.health.run, name="health")
             nursery.start_soon(self.router.run, self._connected, name="router")
             nursery.start_soon(self._open)
             if self.channel is not None:
@@ -131,6 +140,7 @@ class Serving:
                 nursery.cancel_scope.cancel()
         self.thread.stop()
         self.engine.stop()
+        return self._exit_code
 
     async def _open(self) -> None:
         """Opens the streams of this node, then lets clients in. In a cluster it does not wait long for other nodes."""
@@ -162,7 +172,6 @@ class Serving:
                 break
         if self.alone:
             await self._forget_memory()
-        self.thread.allow(None, memory_bytes=parts.capacity.memory_bytes, file_bytes=parts.capacity.file_bytes)
         self._allow()
         self._follow_api()
         await self.nursery.start(parts.hosting.run, self.thread.groups)
@@ -184,7 +193,7 @@ class Serving:
         leader = self.parts.leaders.of(META)
         hello = self.parts.nodes.roster.others().get(leader)
         is_reached = hello is not None and hello.server_id in self.router.info.connected
-        return is_reached or leader == self.parts.leaders.me or bool(self._defers_to_hub)
+        return is_reached or leader == self.parts.leaders.me
 
     def _connected(self, identity: Identity) -> None:
         self.parts.system.answer_as(identity)
@@ -196,6 +205,7 @@ class Serving:
         before = self.router.info
         self.router.received(text)
         info = self.router.info
+        self.parts.health.is_lame_duck = info.lame_duck
         self.parts.nodes.announce()
         if info.extends_hub and not self._extends_hub:
             self._extends_hub = True
@@ -214,7 +224,7 @@ class Serving:
         self.parts.api.listen(self.thread, () if defers else self.accounts)
         if not self._extends_hub or defers == self._defers_to_hub:
             return
-        self._defers_to_hub = defers
+        self._defers_to_hub = self.parts.health.defers_to_hub = defers
         self.router.defer_to_hub(defers)
         if defers:
             self.log.info(f"Extending JetStream domain {self.settings.domain!r}: the hub answers API requests")
@@ -223,6 +233,26 @@ class Serving:
                 f"JetStream not extended: this leafnode shares domain {self.settings.domain!r} with its hub but has streams "
                 "of its own. Give it another domain, or move the streams to the hub and restart"
             )
+
+    async def _rejoin(self, reason: str) -> None:
+        """Drops the meta replica and ends the process. The next one joins like a new node, and keeps the streams' files."""
+        (self.log.error if self._file.has_data else self.log.warn)(
+            f"Restarting JetStream to rejoin the meta group: {reason}"
+        )
+        self.parts.streams.abandon(reason)
+        self.thread.operate(LeaveMeta())
+        self.thread.stop()
+        if not self._file.has_data:
+            self._file.meta_id = UNKNOWN
+            self._file.keep(self._file.promise)
+        self._exit_code = os.EX_TEMPFAIL
+        self.nursery.cancel_scope.cancel()
+        await trio.sleep_forever()
+
+    def _halt(self, text: str) -> None:
+        self._fail(text)
+        self._exit_code = 1
+        self.nursery.cancel_scope.cancel()
 
     def _fail(self, text: str) -> None:
         """Ends a role that cannot serve; trying again would not help."""

@@ -8,11 +8,13 @@ import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
+import msgspec
 import trio
 
 from services.jetstream_node.meta.machine import StreamRow
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.subjects import Wanted
+from services.shared.engine.operations import Incident, Operation
 from services.shared.engine.streams import StreamEvent, StreamThread, Who
 from services.shared.telemetry.log import Logger
 
@@ -33,6 +35,9 @@ class Listener(Protocol):
 
     def take_members(self, group: int, order: int) -> None:
         """A group that this node leads has moved as this order said."""
+
+    def take_incident(self, group: int, incident: Incident) -> None:
+        """Something happened to this node's replica of a group."""
 
     def take_note(self, group: int, note: Mapping[str, Any]) -> None:
         """Something happened in a stream."""
@@ -106,12 +111,15 @@ class StreamKeeping:
                 listener.take_role(group, role, leader, term)
             case ("members", group, order, _):
                 listener.take_members(group, order)
+            case ("incident", group, text):
+                listener.take_incident(group, msgspec.json.decode(text, type=Incident))
             case ("found", text):
                 self._log.warn(f"JetStream: {text}")
             case ("failed", text):
-                self._log.error(
-                    f"JetStream: the log {f'cannot be written: {text}' if text else 'can be written again'}"
-                )
+                if not text:
+                    self._log.info("JetStream: messages can be stored again")
+                elif text != self.failure:
+                    self._log.error(f"JetStream: messages cannot be stored: {text}")
                 self.failure = text
             case unknown:
                 raise ValueError(f"the stream thread reported {unknown!r}, which nobody knows")
@@ -165,6 +173,15 @@ class StreamKeeping:
         text = json.dumps(question)
         answer: dict[str, Any] = await self._ask(lambda ticket: self._thread.view(group, text, ticket))
         return answer
+
+    async def operate(self, operation: Operation) -> Mapping[str, Any]:
+        """See `Keeping`."""
+        answer: Mapping[str, Any] = await self._ask(lambda ticket: self._thread.operate(operation, ticket))
+        return answer
+
+    def instruct(self, operation: Operation) -> None:
+        """See `Keeping`."""
+        self._thread.operate(operation)
 
     async def group_view(self, group: int) -> dict[str, Any]:
         """See `Keeping`."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import itertools
+import json
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -12,13 +13,16 @@ import trio
 
 from services.jetstream_node.accounts import Account, Consumer, Stream
 from services.jetstream_node.consumers.config import consumer_config
+from services.jetstream_node.health_loop import Health
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.nodes.cluster_block import meta_cluster, stream_group
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.showing import Showing
 from services.jetstream_node.views import healthz, jsz, raftz
+from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.operations import Counters
 from services.shared.engine.streams import META
 from services.shared.member.encoding import encoded
 from services.shared.member.server_info import ServerInfo
@@ -35,14 +39,14 @@ _ACCOUNT_TOKEN: Final = 3
 
 
 class SystemLoop:
-    """Answers for one node. `accounts` are the books, by number; `failure` says why nothing can be stored.
+    """Answers for one node. `accounts` are the books, by number.
 
     `size` is how many nodes there are.
     """
 
     def __init__(
         self, engine: Forwarding, accounts: Mapping[int, Account], keeping: Keeping, *, standing: jsz.Standing,
-        showing: Showing, leaders: Leaders, size: Callable[[], int], info: ServerInfo, failure: Callable[[], str],
+        showing: Showing, leaders: Leaders, nodes: Callable[[], Collection[int]], info: ServerInfo, health: Health,
     ) -> None:  # fmt: skip
         self._engine = engine
         self._accounts = accounts
@@ -50,11 +54,10 @@ class SystemLoop:
         self._standing = standing
         self._showing = showing
         self._leaders = leaders
-        self._size = size
-        self._failure = failure
+        self._nodes = nodes
+        self._health = health
         self._services = SystemServices(info, wall_ns=time.time_ns, next_message=itertools.count(1).__next__)
         self._subjects: list[tuple[str, str]] = []
-        self.has_meta_leader: Callable[[], bool] = lambda: leaders.of(META) != 0
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves for ever."""
@@ -64,6 +67,10 @@ class SystemLoop:
             while self._system is not None:
                 await self.tell()
                 await trio.sleep(TELL_S)
+
+    def follow(self, settings: JetStreamOptions, *, memory_bytes: int, file_bytes: int) -> None:
+        """Shows these limits from now on."""
+        self._standing = replace(self._standing, settings=settings, memory_bytes=memory_bytes, file_bytes=file_bytes)
 
     def answer_as(self, identity: Identity) -> None:
         """Answers requests to this server id from now on. It changes when a separately started router restarts."""
@@ -95,10 +102,10 @@ class SystemLoop:
     async def _endpoint(self, name: str, subject: str, body: bytes) -> Endpoint:
         """Who answers, with all that has to be asked first."""
         if name == "HEALTHZ":
+            health = await self._health.state(with_replicas=not _is_probe(body))
             return Endpoint(
                 lambda request: healthz.healthz(
-                    request.options, self._accounts.values(), failure=self._failure(),
-                    led=self._leaders.is_me, has_leader=self.has_meta_leader(),
+                    request.options, self._accounts.values(), health=health, led=self._leaders.is_me,
                 ),
                 kind="HealthzEventOptions", members=healthz.MEMBERS,
             )  # fmt: skip
@@ -141,7 +148,8 @@ class SystemLoop:
         """The answer; none where only the leader of all nodes is asked and that is another one."""
         if options.get("leader_only") and not self._leaders.is_me(META):
             return None
-        return jsz.jsz(self._standing, self._accounts.values(), figures, options, now_ns=time.time_ns())
+        page = jsz.jsz(self._standing, self._accounts.values(), figures, options, now_ns=time.time_ns())
+        return page | ({"incidents": counters} if (counters := self._health.counters()) else {})
 
     def _account_jsz(self, name: str, figures: jsz.Figures, options: Mapping[str, Any]) -> dict[str, Any]:
         """What one account has."""
@@ -158,22 +166,23 @@ class SystemLoop:
         """What the streams of this node say of themselves now; with `details` also who has them and what they copy."""
         streams, of_consumers, clusters, copies = {}, {}, {}, {}
         own = {"leader": self._standing.leader}
-        for account in self._accounts.values():
+        if not details and not consumers:
+            streams = {int(group): info for group, info in (await self._keeping.operate(Counters())).items()}
+        for account in self._accounts.values() if details or consumers else ():
             for stream in list(account.streams.values()):
                 if self._leaders.me not in stream.row.hosts:
                     continue
                 try:
                     streams[stream.group] = await self._keeping.view(stream.group, {"info": {}})
-                    if details or consumers:
-                        clusters[stream.group] = (await self._showing.cluster(stream)).get("cluster", own)
-                        copies[stream.group] = await self._showing.copied(stream)
+                    clusters[stream.group] = (await self._showing.cluster(stream)).get("cluster", own)
+                    copies[stream.group] = await self._showing.copied(stream)
                     if consumers:
                         of_consumers[stream.group] = await self._consumers(stream)
                 except Refusal:
                     continue  # deleted meanwhile
         return jsz.Figures(
             streams=streams, consumers=of_consumers, clusters=clusters, copies=copies, meta=await self._meta(),
-            led=[group for group in streams if self._leaders.is_me(group)],
+            led={group for group in streams if self._leaders.is_me(group)},
         )  # fmt: skip
 
     async def _consumers(self, stream: Stream) -> list[dict[str, Any]]:
@@ -190,7 +199,7 @@ class SystemLoop:
         if around is None:
             return {}
         try:
-            return meta_cluster(around, await self._keeping.group_view(META), size=self._size())
+            return meta_cluster(around, await self._keeping.group_view(META), nodes=self._nodes())
         except Refusal:
             return {}  # this node does not belong to it yet
 
@@ -213,3 +222,9 @@ class SystemLoop:
             }
         )
         self._engine.publish([(system, JETSTREAM_STATS.encode(), b"", 0, told)])
+
+
+def _is_probe(body: bytes) -> bool:
+    with suppress(ValueError, AttributeError, RecursionError):  # the endpoint refuses what cannot be read
+        return healthz.is_local(json.loads(body))
+    return False

@@ -33,6 +33,7 @@ from services.shared.member.cluster_face import Face
 from services.shared.member.engine_limits import crew_size, engine_limits
 from services.shared.records.record import record
 from services.shared.runtime.control import ControlChannel
+from services.shared.runtime.resource_limits import memory_bytes
 from services.shared.runtime.role_plan import NATS_LISTENER, RolePlan
 from services.shared.runtime.slices import go_first, let_others_go_first
 from services.shared.telemetry.log import Level, Logger
@@ -117,8 +118,3 @@ def role_log(plan: RolePlan, channel: ControlChannel | None) -> Logger:
             os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
 
     return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)
-
-
-def memory_bytes() -> int:
-    """The memory of this machine."""
-    return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")

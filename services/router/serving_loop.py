@@ -21,7 +21,7 @@ from services.router.departures import update_info
 from services.router.doors_loop import Doors
 from services.router.events_loop import EventSink, events_loop, take_waiting
 from services.router.farewell_loop import Farewell
-from services.router.foundation import Foundation, memory_bytes
+from services.router.foundation import Foundation
 from services.router.inspection_loop import Inspection, unique_id
 from services.router.own_traffic import OwnTraffic
 from services.router.reception import Reception
@@ -56,6 +56,7 @@ from services.shared.runtime.control import (
     TookOver,
 )
 from services.shared.runtime.control_loop import Order, run_control
+from services.shared.runtime.resource_limits import memory_bytes
 from services.shared.runtime.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from tests.kit.clusters import client_of
@@ -14,21 +15,6 @@ from tests.kit.servers import ServerKind, refused_start, running_server
 def config(store_dir: Path, name: str = "") -> str:
     named = f"server_name: {name}\n" if name else ""
     return f'{named}jetstream {{ store_dir: "{store_dir}" }}\n'
-
-
-async def test_servers_with_names_have_streams_of_their_own(tmp_path: Path) -> None:
-    for streams in (0, 1):
-        async with (
-            running_server(ServerKind.OURS, config=config(tmp_path, "one")) as one,
-            running_server(ServerKind.OURS, config=config(tmp_path, "two")) as two,
-        ):
-            for name, server in (("ONE", one), ("TWO", two)):
-                async with client_of(server, headers=True) as client:
-                    asker = await Asker(client).open()
-                    assert (await asker.api("INFO"))["streams"] == streams
-                    if not streams:
-                        await asker.stream(name)
-                    assert (await asker.api("STREAM.NAMES"))["streams"] == [name]
 
 
 async def test_servers_that_are_not_told_where_have_streams_of_their_own() -> None:
@@ -45,7 +31,10 @@ async def test_servers_that_are_not_told_where_have_streams_of_their_own() -> No
                 await asker.api("STREAM.DELETE.TEMPORARY")
 
 
-async def test_a_server_without_a_name_does_not_start_where_another_one_is(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["", "one", "two"])
+async def test_a_second_server_on_a_store_in_use_is_refused(tmp_path: Path, name: str) -> None:
     async with running_server(ServerKind.OURS, config=config(tmp_path, "one")):
-        code, text = await trio.to_thread.run_sync(lambda: refused_start(ServerKind.OURS, config=config(tmp_path)))
+        code, text = await trio.to_thread.run_sync(
+            lambda: refused_start(ServerKind.OURS, config=config(tmp_path, name))
+        )
     assert (code, "is in use by another server, one" in text) == (1, True), text

@@ -69,7 +69,8 @@ async def check_kept(folder: Path, last: int) -> None:
 
 
 def config(folder: Path) -> str:
-    return f'jetstream {{ store_dir: "{folder}/js" }}\nserver_name: n1\n'
+    """The limit is above the disk's size, so that the disk fills first."""
+    return f'jetstream {{ store_dir: "{folder}/js", max_file_store: 1TB }}\nserver_name: n1\n'
 
 
 async def test_j14_a_full_disk_refuses_messages_until_there_is_room(tmp_path: Path) -> None:

@@ -77,6 +77,7 @@ async def stored(server: Server) -> list[int]:
     """Every number that the stream holds, read one after another."""
     async with raw_client(server) as client:
         js = await Asker(await client.connect(headers=True, no_responders=True)).open()
+        await eventually(js.is_served, what="the JetStream API")
         count = (await js.state("KEPT"))["messages"]
         # It outlives pauses between two batches.
         consumer = {"name": "READER", "ack_policy": "none", "inactive_threshold": 60_000_000_000}
@@ -117,7 +118,8 @@ async def test_a_killed_role_loses_nothing(tmp_path: Path) -> None:
                 victim = role_pid(server)
                 os.kill(victim, signal.SIGKILL)
                 await eventually(lambda victim=victim: role_pid(server) not in (0, victim), what="the role to be back")
-            await eventually(lambda: len(publisher.acked) > 3 * ENOUGH, within_s=60, what="acknowledgements afterwards")
+            wanted = len(publisher.acked) + ENOUGH
+            await eventually(lambda: len(publisher.acked) > wanted, within_s=60, what="acknowledgements afterwards")
             nursery.cancel_scope.cancel()
         check(await stored(server), publisher.acked)
 

@@ -97,6 +97,7 @@ class Server:
         more_environment: Mapping[str, str] | None = None,
         network: str = "",
         subcommand: str = "server",
+        wrapper: Sequence[str] = (),
     ) -> None:
         self.kind = kind
         self.host = listen.rpartition(":")[0]
@@ -113,13 +114,13 @@ class Server:
         flags = ["-c", str(self.config_path), "--ports_file_dir", str(self.folder), *args]
         environment = server_environment() | dict(more_environment or {})
         # What is loaded before the program has to come with the program.
-        is_warm = kind is ServerKind.OURS and "LD_PRELOAD" not in environment
+        is_warm = kind is ServerKind.OURS and "LD_PRELOAD" not in environment and not wrapper
         self._process = (
             warm_starts().start(
                 subcommand, *flags, environment=environment, cwd=REPOSITORY, output=self._log_path, network=network
             )
             if is_warm
-            else self._executed([*within(network), *kind.command(), *flags], environment)
+            else self._executed([*within(network), *wrapper, *kind.command(), *flags], environment)
         )
 
     def _executed(self, command: list[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:

@@ -207,7 +207,8 @@ async def stream_cluster(
         yield cluster
     finally:
         with trio.CancelScope(shield=True):
-            for server in cluster.servers.values():
+            for name, server in cluster.servers.items():
+                print(f"--- {name}\n{server.log_text()[-3000:]}")
                 await trio.to_thread.run_sync(server.discard)
 
 

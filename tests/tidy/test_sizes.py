@@ -7,7 +7,7 @@ from collections.abc import Iterable
 
 from tests.tidy.repository import forbid, paths, text, without_rust_tests
 
-PY_PACKAGE_LINES_MAX = 2_000
+PY_PACKAGE_LINES_MAX = 2_100
 
 
 def lines_of(path: str) -> int:

@@ -10,6 +10,7 @@ mod framing;
 mod imports;
 mod manual;
 mod mappings;
+mod offline;
 mod permit;
 mod process;
 mod profile;
@@ -30,6 +31,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<mappings::Mappings>()?;
     module.add_class::<permit::Permit>()?;
     module.add_class::<streams::Streams>()?;
+    module.add_class::<offline::OfflineStore>()?;
     module.add_function(wrap_pyfunction!(permit::is_reserved_subject, module)?)?;
     framing::register(module)?;
     s2::register(module)?;

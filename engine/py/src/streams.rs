@@ -70,6 +70,7 @@ fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAny>> 
             ("piece", ticket, next, PyBytes::new(py, &data)).into_pyobject(py)?.into_any()
         }
         Event::Note { group, text } => ("note", group, text).into_pyobject(py)?.into_any(),
+        Event::Incident { group, text } => ("incident", group, text).into_pyobject(py)?.into_any(),
         Event::Found(text) => ("found", text).into_pyobject(py)?.into_any(),
         Event::Failed(text) => ("failed", text).into_pyobject(py)?.into_any(),
     };
@@ -171,6 +172,11 @@ impl Streams {
     /// Has another node lead a group; 0 for the one that is most up to date.
     fn transfer(&self, group: u32, number: u32) {
         self.kept.transfer(group, number);
+    }
+
+    /// Carries out an operation about health or recovery.
+    fn operate(&self, text: String, ticket: u64) {
+        self.kept.operate(text, ticket);
     }
 
     /// Asks how a group looks from here.

@@ -3,7 +3,7 @@
 mod all_cores;
 
 use all_cores::sum_over;
-use natsfleet_sim::groups::{simulate, Outcome, Size};
+use natsfleet_sim::groups::{simulate, simulate_operator, Outcome, Size};
 
 /// Seeds that showed something, of clusters with 5,000 steps and without real streams, and their nodes.
 const PINNED: [(u64, u32); 17] = [
@@ -72,4 +72,13 @@ fn a_cluster_repeats_itself() {
     for seed in 0..10 {
         assert_eq!(run(seed, 3, 1000, true), run(seed, 3, 1000, true));
     }
+}
+
+#[test]
+fn operator_actions_lose_only_reported_tails() {
+    let mut sum = Outcome::default();
+    for seed in 0..200 {
+        sum.add(simulate_operator(seed).unwrap_or_else(|failure| panic!("{failure}")));
+    }
+    assert!(sum.recoveries > 0 && sum.lost_tails > 0 && sum.diverged > 0, "{sum:?}");
 }

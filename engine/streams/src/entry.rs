@@ -17,7 +17,7 @@ pub const INTAKE_HEAD: usize = 20;
 pub enum Kind {
     /// Published messages: a run of intake records.
     Publishes = 1,
-    /// Nothing but the time: what has expired goes.
+    /// The time: what has expired goes. A body is the sequence from which replicas are to hash their content.
     Time = 2,
     /// What a consumer has handed out since it last said so.
     Deliveries = 3,
@@ -103,6 +103,17 @@ pub(crate) fn open(data: &[u8]) -> Option<(i64, Records<'_>)> {
     }
     let now_ns = rest.i64()?;
     Some((now_ns, Records(rest)))
+}
+
+/// Whether this release knows the entry's version and all its kinds of record.
+pub fn is_known(data: &[u8]) -> bool {
+    let Some((_, mut records)) = open(data) else { return false };
+    while !records.0 .0.is_empty() {
+        if records.next().is_none() {
+            return false;
+        }
+    }
+    true
 }
 
 /// The records of an entry, in order.

@@ -5,6 +5,7 @@
 
 pub mod consumer;
 pub mod entry;
+pub mod formats;
 pub mod groups;
 pub mod store;
 pub mod stream;

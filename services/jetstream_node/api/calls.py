@@ -43,6 +43,7 @@ BY_STREAM: Final = {
 
 OF_SYSTEM: Final = {
     "META.LEADER.STEPDOWN": "meta_leader_stepdown_response",
+    "META.RESCUE": "meta_rescue_response",
     "SERVER.REMOVE": "meta_server_remove_response",
     "SERVER.EVACUATE": "meta_server_evacuate_response",
     "ACCOUNT.PURGE.*": "account_purge_response",
@@ -63,6 +64,7 @@ CLUSTERED: Final = frozenset(
         "STREAM.CANCEL_MOVE.*",
         "CONSUMER.LEADER.STEPDOWN.*.*",
         "META.LEADER.STEPDOWN",
+        "META.RESCUE",
         "SERVER.REMOVE",
         "SERVER.EVACUATE",
     }

@@ -11,6 +11,7 @@ from services.jetstream_node.api.calls import BY_META, BY_STREAM, CLUSTERED, OF_
 from services.jetstream_node.api.cluster_calls import ClusterCalls
 from services.jetstream_node.api.consumer_calls import ConsumerCalls
 from services.jetstream_node.api.request import Payload, Request
+from services.jetstream_node.api.rescue_call import RescueCall
 from services.jetstream_node.api.stream_calls import StreamCalls
 from services.jetstream_node.colleagues_loop import Colleagues
 from services.jetstream_node.configs import API_LEVEL
@@ -97,7 +98,7 @@ class Desk:
 
     def __init__(
         self, streams: StreamCalls, consumers: ConsumerCalls, cluster: ClusterCalls, *, colleagues: Colleagues,
-        domain: str, alone: bool,
+        rescue: RescueCall, domain: str, alone: bool,
     ) -> None:  # fmt: skip
         self._colleagues = colleagues
         self._domain = domain
@@ -130,6 +131,7 @@ class Desk:
             "STREAM.CANCEL_MOVE.*": cluster.cancel_move,
             "CONSUMER.LEADER.STEPDOWN.*.*": cluster.step_down_of_consumer,
             "META.LEADER.STEPDOWN": cluster.step_down_of_all,
+            "META.RESCUE": rescue.rescue,
             "SERVER.REMOVE": cluster.remove_server,
             "SERVER.EVACUATE": cluster.evacuate_server,
             "ACCOUNT.PURGE.*": cluster.purge_account,

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from typing import IO, Any, Final
 
 from services.jetstream_node.accounts import Account, Stream
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Payload, Request, page
 from services.jetstream_node.assigning import Assigning
 from services.jetstream_node.backup.backup_loop import Backups
+from services.jetstream_node.backup.consumers import restoring_orders
 from services.jetstream_node.capacity import Capacity
 from services.jetstream_node.colleagues_loop import Colleagues
 from services.jetstream_node.configs import Config
-from services.jetstream_node.consumers.config import consumer_config, shown_consumer
 from services.jetstream_node.decoding import Struct, is_empty, read, read_optional
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
@@ -89,7 +89,7 @@ class StreamCalls:
             if known is not None and known.config != config:
                 raise Refusal(10058)
             if known is None:
-                rules.refuse_overlap(config, (stream.config for stream in account.streams.values()))
+                rules.refuse_overlap(config, account.rivals(config))
                 self._capacity.check_stream(account, config)
                 made = await self._assigning.create(account, config, created=request.now)
         if known is not None:
@@ -257,7 +257,7 @@ class StreamCalls:
         if config["name"] in account.streams:
             raise Refusal(10130)
         config = self._completed(config)
-        rules.refuse_overlap(config, (stream.config for stream in account.streams.values()))
+        rules.refuse_overlap(config, account.rivals(config))
         self._capacity.check_stream(account, config)
 
         async def fill(spool: IO[bytes]) -> bytes:
@@ -287,13 +287,8 @@ class StreamCalls:
             taken: int = (await self._colleagues.of_leader(stream.group, {"restore": {}}, data=entries))["taken"]
             return taken
 
-        for name, about in (await self._backups.fill(store, spool)).items():
-            config = shown_consumer(consumer_config(about["config"]))
-            order = {"create_consumer": {"name": name, "config": config, "created": now}}
+        for order in restoring_orders(await self._backups.fill(store, spool), now=now):
             await self._colleagues.of_leader(stream.group, {"order": order})
-            place = about["state"]["ack_floor"]["stream_seq"] + 1
-            with suppress(Refusal):  # some have no place but the one that they start at
-                await self._colleagues.of_leader(stream.group, {"order": {"reset": {"name": name, "seq": place}}})
 
 
 def _matching(account: Account, given: dict[str, Any]) -> list[Stream]:

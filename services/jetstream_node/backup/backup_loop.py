@@ -14,8 +14,7 @@ import trio
 from services.jetstream_node.accounts import Account, Stream
 from services.jetstream_node.advisories import Advisory, about_backup
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, entry, read_entry
-from services.jetstream_node.configs import Config
-from services.jetstream_node.consumers.config import shown_consumer
+from services.jetstream_node.backup.consumers import archive_head
 from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
@@ -140,16 +139,8 @@ class Backups:
     async def _archive(self, stream: Stream, state: dict[str, Any], *, consumers: bool) -> AsyncIterator[bytes]:
         """The compressed archive, part by part."""
         packer = S2Session("s2_fast")
-        heads = []
-        if consumers:
-            views = (await self._keeping.view(stream.group, {"consumers": {}}))["consumers"]
-            heads = [
-                entry(f"{CONSUMERS}{view['name']}", _consumer(stream.consumers[view["name"]].config, view))
-                for view in views
-                if view["name"] in stream.consumers and not stream.consumers[view["name"]].config["direct"]
-            ]
-        about = json.dumps(state | {"consumer_count": len(heads)}).encode()
-        yield packer.pack(MAGIC + entry(STATE, about) + b"".join(heads))
+        views = (await self._keeping.view(stream.group, {"consumers": {}}))["consumers"] if consumers else []
+        yield packer.pack(archive_head(state, views))
         following, last = state["first_seq"], state["last_seq"]
         while following and state["messages"]:
             following, data = await self._keeping.archive(stream.group, following, last, at_most=PIECE_BYTES)
@@ -236,14 +227,6 @@ class Backups:
                 heads[found.name] = json.loads(found.payload)
                 del plain[: found.size]
         raise _failed("unexpected EOF")
-
-
-def _consumer(config: Config, view: dict[str, Any]) -> bytes:
-    places = {
-        name: {member: view[name][member] for member in ("consumer_seq", "stream_seq")}
-        for name in ("delivered", "ack_floor")
-    }
-    return json.dumps({"config": shown_consumer(config), "state": places}).encode()
 
 
 def _failed(why: str) -> Refusal:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
+from http import HTTPStatus
 from typing import Final, TypeAlias, assert_never
 
 import trio
@@ -16,10 +17,13 @@ from services.jetstream_node.lifecycle import Lifecycle
 from services.jetstream_node.meta.machine import Change, MetaMachine, StreamRow
 from services.jetstream_node.refusals import UNUSABLE, Refusal
 from services.jetstream_node.signals_loop import Signals
+from services.shared.engine.operations import Assign, Quarantine, epoch
 from services.shared.telemetry.log import Logger
 
 RETRY_S: Final = 0.25
 """Before something is tried again that was refused, because the leader has just changed."""
+REOPEN_S: Final = 5.0
+"""Before a stream is opened again after the system has refused, for lack of space or descriptors."""
 REST_S: Final = 0.05
 """How long clients have for acknowledging what a stream has delivered before another node leads it."""
 
@@ -37,7 +41,7 @@ class Hosting:
     def __init__(
         self, machine: MetaMachine, books: Books, keeping: Keeping, *, lifecycle: Lifecycle, leaders: Leaders,
         settled: Callable[[StreamRow], Awaitable[None]], headed: Headed,
-        catch_up: Callable[[], Awaitable[None]], log: Logger,
+        catch_up: Callable[[], Awaitable[None]], leader_term: Callable[[int], Awaitable[int]], log: Logger,
     ) -> None:  # fmt: skip
         self._machine = machine
         self._books = books
@@ -48,6 +52,8 @@ class Hosting:
         self._headed = headed
         self._catch_up = catch_up
         self._log = log
+        self._leader_term = leader_term
+        self._is_suspended = False
         self._here: dict[int, Here] = {}
         self._working: set[int] = set()
         self._signals = Signals()
@@ -59,12 +65,11 @@ class Hosting:
         """Begins with what the list says now, and follows it for ever.
 
         `left` are groups of which something is on disk from before: those that were deleted meanwhile, or have moved away,
-        are removed.
+        are removed, and those that the list has never had are quarantined.
         """
         for group in left:
             row = self._machine.by_group.get(group)
-            moved = row is not None and self._leaders.me not in row.hosts
-            if moved or self._machine.has_ended(group):
+            if row is None or self._leaders.me not in row.hosts:
                 self._at(group).held = True
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -80,6 +85,8 @@ class Hosting:
             return
         if change.before is not None and self._leaders.me in change.before.hosts:
             self._at(row.group).held = True
+            if row.hosts != change.before.hosts:
+                self._keeping.instruct(Assign(row.group, row.hosts))
         self._look(row.group)
         self._signals.changed(row.group)
 
@@ -102,6 +109,12 @@ class Hosting:
         """Accounts have come: their streams may be opened now."""
         for group, here in list(self._here.items()):
             here.broken = ""
+            self._look(group)
+
+    def suspend(self, is_suspended: bool) -> None:
+        """Stops or resumes serving all streams."""
+        self._is_suspended = is_suspended
+        for group in list(self._here):
             self._look(group)
 
     def hand_over(self, group: int, number: int) -> None:
@@ -133,10 +146,17 @@ class Hosting:
         """Whether nothing is left to do."""
         return not self._working
 
-    def fault(self, group: int) -> str:
-        """Why a stream cannot be opened here."""
-        here = self._here.get(group)
-        return here.broken if here is not None else ""
+    @property
+    def is_running(self) -> bool:
+        """Whether this node has caught up with the meta group since its start."""
+        return self._nursery is not None
+
+    def fault(self, row: StreamRow) -> str:
+        """Why a stream is not open here, or not served although this node leads it; otherwise empty."""
+        here = self._here.get(row.group) or Here()
+        if not here.opened:
+            return f"it cannot be opened: {here.broken}" if here.broken else "it is not open yet"
+        return "it is not served yet" if here.leads and not here.serves and not row.filling else ""
 
     async def begun(self, *, within_s: float) -> None:
         """Waits until the streams that only this node has are served, as far as they can be."""
@@ -170,6 +190,9 @@ class Hosting:
         if not serves():
             raise Refusal(10008)
 
+    def _next_step(self, group: int, here: Here) -> Step | None:
+        return next_step(self._machine.by_group.get(group), here, me=self._leaders.me, is_suspended=self._is_suspended)
+
     def _at(self, group: int) -> Here:
         return self._here.setdefault(group, Here())
 
@@ -177,7 +200,7 @@ class Hosting:
         here = self._at(group)
         if self._nursery is None or group in self._working:
             return
-        if next_step(self._machine.by_group.get(group), here, me=self._leaders.me) is not None:
+        if self._next_step(group, here) is not None:
             self._working.add(group)
             self._nursery.start_soon(self._work, group, here)
         elif not here.held and group not in self._machine.by_group:
@@ -185,9 +208,9 @@ class Hosting:
 
     async def _work(self, group: int, here: Here) -> None:
         """Does what is to be done until nothing is left."""
-        while (step := next_step(row := self._machine.by_group.get(group), here, me=self._leaders.me)) is not None:
+        while (step := self._next_step(group, here)) is not None:
             try:
-                await self._do(step, group, here, row)
+                await self._do(step, group, here, self._machine.by_group.get(group))
             except Refusal as refusal:
                 self._log.debug(f"JetStream: group {group}: {step.name} has to wait: {refusal}")
                 await trio.sleep(RETRY_S)
@@ -206,10 +229,13 @@ class Hosting:
                 await self._headed(account, stream, consumers, False)
             return
         if step is Step.REMOVE or row is None:
+            reason = await self._reason_to_keep(group, row)
             # An entry that this node has not followed yet may have given it the stream back.
             await self._catch_up()
-            if next_step(self._machine.by_group.get(group), here, me=self._leaders.me) is not Step.REMOVE:
+            if self._next_step(group, here) is not Step.REMOVE:
                 return
+            if reason:
+                await self._keeping.operate(Quarantine(group, reason))
             await self._keeping.remove(group)
             here.held = here.opened = False
             self._leaders.forget(group)
@@ -236,6 +262,24 @@ class Hosting:
             case _:
                 assert_never(step)
 
+    async def _reason_to_keep(self, group: int, row: StreamRow | None) -> str:
+        """Why a copy that has to leave this node may hold messages that no other node has; otherwise empty."""
+        if row is None:
+            return "" if self._machine.has_ended(group) else "the meta group has no record of this stream"
+        try:
+            view = await self._keeping.group_view(group)
+        except Refusal:
+            return ""  # this node has no replica
+        with suppress(Refusal):
+            if not view.get("is_wanted") or epoch(await self._leader_term(group)) == epoch(view["last_term"]):
+                return ""
+        return "the stream may have resumed without this replica after a lost quorum"
+
+    async def _open_later(self, group: int, here: Here) -> None:
+        await trio.sleep(REOPEN_S)
+        here.broken = ""
+        self._look(group)
+
     async def _open(self, here: Here, row: StreamRow) -> None:
         name, here.held = row.config["name"], True
         if row.group not in self._books.by_group:
@@ -247,5 +291,7 @@ class Hosting:
         except Refusal as refusal:
             here.broken = str(refusal)
             self._log.error(f"JetStream: stream {name!r} of {row.account!r}: {refusal}")
+            if refusal.code == HTTPStatus.SERVICE_UNAVAILABLE and self._nursery is not None:
+                self._nursery.start_soon(self._open_later, row.group, here)
             return
         here.opened, here.version = True, row.version

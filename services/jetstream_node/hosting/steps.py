@@ -52,11 +52,13 @@ class Here:
         """The last move that its group has made."""
 
 
-def next_step(row: StreamRow | None, here: Here, *, me: int) -> Step | None:
+def next_step(row: StreamRow | None, here: Here, *, me: int, is_suspended: bool = False) -> Step | None:
     """What is to be done first; None when everything is as it should be."""
     wanted = row is not None and me in row.hosts
-    if here.serves and (here.lost or not (wanted and here.leads)):
+    if here.serves and (is_suspended or here.lost or not (wanted and here.leads)):
         return Step.LEAVE
+    if is_suspended:
+        return None
     if row is None or not wanted:
         return Step.REMOVE if here.held else None
     if not here.opened:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from services.jetstream_node.file_keys import FileKeys
@@ -11,12 +13,22 @@ from services.jetstream_node.meta.machine import Change, MetaMachine
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.signals_loop import Signals
 from services.jetstream_node.streams_loop import StreamKeeping
-from services.shared.runtime.durable_file import DamagedFileError, read_durable, set_aside, write_durably
+from services.shared.engine.operations import SetRemoved
+from services.shared.runtime.durable_file import DamagedFileError, read_durable, set_aside, sync_folder, write_durably
 
 ENTRIES_MAX: Final = 256
 """Entries after which the list is written down."""
 FILE: Final = "streams.json"
 _ANY: Final = 0
+
+
+def read_list(directory: str, keys: FileKeys) -> MetaMachine:
+    """The list as it was stored. Raises OSError, DamagedFileError, LockedError, and ValueError for another format
+    version."""
+    machine = MetaMachine()
+    if (text := read_durable(os.path.join(directory, FILE))) is not None:
+        machine.restore(keys.reveal(text))
+    return machine
 
 
 class StreamList:
@@ -30,6 +42,7 @@ class StreamList:
         self._path = os.path.join(directory, FILE)
         self._follow = follow
         self._stored = 0
+        self._removed: tuple[int, ...] = ()
         self._signals = Signals()
         self.machine = MetaMachine()
         self.may_store: Callable[[], bool] = lambda: True
@@ -51,6 +64,7 @@ class StreamList:
             self.machine.restore(self._keys.reveal(text))
             self._stored = self.machine.applied
         self._keeping.stored(self._stored, self.machine.snapshot())
+        self._share_removed()
         for row in self.machine.rows.values():
             self._follow(Change(None, row))
 
@@ -59,15 +73,36 @@ class StreamList:
         if self.machine.applied == self._stored or not self.may_store():
             return
         state = self.machine.snapshot()
-        write_durably(self._path, self._keys.conceal(state))
+        try:
+            write_durably(self._path, self._keys.conceal(state))
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            return  # the WAL keeps the entries, and the stream thread reports the full disk
         self._stored = self.machine.applied
         self._keeping.stored(self._stored, state)
+
+    def abandon(self, reason: str) -> None:
+        """Quarantines the stored list and stores none again, because this node leaves its meta group."""
+        self.may_store = lambda: False
+        with suppress(FileNotFoundError):
+            if self.machine.has_held_streams and os.path.exists(self._path):
+                set_aside(self._path, reason=reason)
+            else:
+                os.unlink(self._path)
+        sync_folder(os.path.dirname(self._path))
+
+    def _share_removed(self) -> None:
+        if (removed := tuple(self.machine.removed)) != self._removed:
+            self._removed = removed
+            self._keeping.instruct(SetRemoved(removed))
 
     def take_entry(self, index: int, entry: dict[str, Any]) -> Change | None:
         """An entry was committed; what it did to a stream."""
         change = self.machine.apply(index, entry)
         if change is not None:
             self._follow(change)
+        self._share_removed()
         self._signals.changed(_ANY)
         if self.machine.applied - self._stored >= ENTRIES_MAX:
             self.store()
@@ -85,6 +120,7 @@ class StreamList:
         write_durably(self._path, self._keys.conceal(state))
         self._stored = index
         self._keeping.stored(index, state)
+        self._share_removed()
         self._signals.changed(_ANY)
 
     async def commit(self, entry: Mapping[str, Any]) -> Change | None:

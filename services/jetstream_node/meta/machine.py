@@ -9,7 +9,8 @@ An entry is a JSON object with one member beside `by`, which names who proposed 
     {"delete": {"account", "name"}}
     {"node": {"number", "life", "start", "name", "tags", "memory_bytes", "file_bytes"}}
     {"remove_node": {"number"}}
-    {"nothing": {}}     whoever sees it has seen everything before
+    {"nothing": {}}     a barrier: a node that has applied it has applied everything before
+    {"nothing": {"epoch"}}     the meta group has recovered: group numbers that lost entries may have used are skipped
 
 The number of the entry that names other peers is the order to move. Until that is settled both the old and the new ones
 have the stream, and what it was before is remembered, so that the move can be called off.
@@ -25,6 +26,7 @@ from services.shared.records.record import fields, record, replace
 
 FIRST_GROUP: Final = 1
 VERSION: Final = 1
+SKIPPED_GROUPS: Final = 1 << 16
 ALONE: Final = 1
 """The number of a node that has been there before nodes had numbers."""
 
@@ -89,7 +91,7 @@ class Change:
 class MetaMachine:
     """The state after entry number `applied`. No group is ever used twice."""
 
-    __slots__ = ("_next_group", "applied", "by_group", "members_order", "nodes", "removed", "rows")
+    __slots__ = ("_next_group", "_skipped", "applied", "by_group", "epoch", "members_order", "nodes", "removed", "rows")
 
     def __init__(self) -> None:
         self.rows: dict[tuple[str, str], StreamRow] = {}
@@ -101,6 +103,9 @@ class MetaMachine:
         """The last entry that changed which nodes there are."""
         self.applied = 0
         self._next_group = FIRST_GROUP
+        self.epoch = 0
+        self._skipped: list[int] = []
+        """The first number of each skipped range."""
 
     def apply(self, index: int, entry: dict[str, Any]) -> Change | None:
         """Carries out an entry. What it did to a stream; None when there was nothing to do."""
@@ -134,6 +139,11 @@ class MetaMachine:
                 if gone is not None:
                     self.removed[number] = gone.start
                     self.members_order = index
+                return None
+            case {"nothing": {"epoch": epoch}} if epoch > self.epoch:
+                self.epoch = epoch
+                self._skipped.append(self._next_group)
+                self._next_group += SKIPPED_GROUPS
                 return None
             case {"nothing": _}:
                 return None
@@ -171,7 +181,13 @@ class MetaMachine:
 
     def has_ended(self, group: int) -> bool:
         """Whether there was a stream with this group, which an entry has removed."""
-        return group < self._next_group and group not in self.by_group
+        is_skipped = any(first <= group < first + SKIPPED_GROUPS for first in self._skipped)
+        return group < self._next_group and group not in self.by_group and not is_skipped
+
+    @property
+    def has_held_streams(self) -> bool:
+        """Whether a stream was ever created."""
+        return self._next_group > FIRST_GROUP
 
     def snapshot(self) -> str:
         """The whole state as text."""
@@ -184,6 +200,8 @@ class MetaMachine:
                 "nodes": [_members(node) for node in self.nodes.values()],
                 "removed": list(self.removed.items()),
                 "members_order": self.members_order,
+                "epoch": self.epoch,
+                "skipped": self._skipped,
             }
         )
 
@@ -191,7 +209,7 @@ class MetaMachine:
         """Goes on from a snapshot. Raises ValueError for one of another version."""
         state = json.loads(text)
         if state["version"] != VERSION:
-            raise ValueError(f"the list of streams has version {state['version']}, wanted {VERSION}")
+            raise ValueError(f"the list of streams has format version {state['version']}, wanted {VERSION}")
         self.applied = state["applied"]
         self._next_group = state["next_group"]
         self.rows = {(about["account"], about["config"]["name"]): _row(about) for about in state["streams"]}
@@ -201,6 +219,7 @@ class MetaMachine:
         }
         self.removed = dict(state.get("removed", ()))
         self.members_order = state.get("members_order", 0)
+        self.epoch, self._skipped = state.get("epoch", 0), state.get("skipped", [])
 
 
 def _members(row: StreamRow | NodeRow | Origin) -> dict[str, Any]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from services.jetstream_node.meta.machine import StreamRow
@@ -11,8 +11,6 @@ from services.jetstream_node.subjects import short_hash
 from services.shared.records.record import record
 from services.shared.wire.times import ZERO_TIME, rfc3339
 
-UNDER_WAY_MAX: Final = 8
-"""Entries that a replica may lack and still be current: those on their way to it."""
 _LETTERS: Final = {"file": "F", "memory": "M"}
 
 
@@ -67,13 +65,15 @@ def desired(around: Surroundings, row: StreamRow) -> dict[str, Any]:
     }
 
 
-def meta_cluster(around: Surroundings, view: Mapping[str, Any], *, size: int) -> dict[str, Any]:
-    """What monitoring has of the group of all nodes (reference: operations 6.12)."""
+def meta_cluster(around: Surroundings, view: Mapping[str, Any], *, nodes: Collection[int]) -> dict[str, Any]:
+    """The meta group for monitoring. Nodes that a rescue left out are listed until the operator removes them."""
+    size = len(nodes)
+    absent = set(nodes) - {view["leader"], *view["voters"], *(other["node"] for other in view["others"])}
     leader = {"leader": around.name_of(view["leader"]), "peer": peer_id(around.name_of(view["leader"]))}
     return {
         "name": around.cluster,
         **(leader if view["leader"] else {}),
-        "replicas": replicas(around, view),
+        "replicas": replicas(around, view) + block_of_absent(around, list(absent))["replicas"],
         "cluster_size": size,
         "quorum_needed": size // 2 + 1,
         "pending": 0,
@@ -99,11 +99,11 @@ def _replica(name: str, seen: Mapping[str, Any] | None, *, votes: bool) -> dict[
     """One of them; whoever does not lead knows nothing of the others. Without a vote it has only begun to come."""
     if seen is None:
         return {"name": name, "current": False, "active": 0, "peer": peer_id(name)}
-    shown: dict[str, Any] = {"name": name, "current": votes and seen["alive"] and seen["lag"] <= UNDER_WAY_MAX}
+    shown: dict[str, Any] = {"name": name, "current": seen["current"]}
     if not seen["alive"]:
         shown["offline"] = True
     shown["active"] = seen["silent_ns"]
-    if seen["lag"] > UNDER_WAY_MAX:
+    if seen["lag"] and not seen["current"]:
         shown["lag"] = seen["lag"]
     return shown | {"peer": peer_id(name)} | ({} if votes else {"pending": True})
 

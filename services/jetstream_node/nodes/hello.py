@@ -18,7 +18,7 @@ class Hello:
     """One node. `life` changes when its log was lost or damaged, `start` with each start of its process.
 
     `follows` is whom it promised to follow in founding, `knows` whether it belongs to the group of all nodes, and `leader`
-    who leads that; 0 is nobody. `leaves`: it says good-bye.
+    who leads that; 0 is nobody. `leaves`: it says good-bye. `has_data`: its meta group, `meta_id`, has held a stream.
     """
 
     number: int
@@ -35,6 +35,8 @@ class Hello:
     knows: bool = False
     leader: int = 0
     leaves: bool = False
+    meta_id: int = 0
+    has_data: bool = False
     protocol: int = CLUSTER_PROTOCOL
 
     @property
@@ -50,6 +52,7 @@ class Hello:
 _MEMBERS: Final = tuple(each.name for each in fields(Hello))
 _TYPES: Final[dict[str, type]] = {
     "name": str, "server_id": str, "cluster": str, "domain": str, "tags": list, "knows": bool, "leaves": bool,
+    "has_data": bool,
 }  # fmt: skip
 """Of members that are no number."""
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+import os
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final
 
 import trio
@@ -12,12 +14,14 @@ import trio
 from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.meta.machine import NodeRow
+from services.jetstream_node.nodes import meta_identity
 from services.jetstream_node.nodes.founding import Found, Join, Promise, Word, decide
 from services.jetstream_node.nodes.hello import Hello, read_hello
 from services.jetstream_node.nodes.node_file import NodeFile
 from services.jetstream_node.nodes.roster import NODES_MAX, Roster
 from services.jetstream_node.refusals import Refusal
 from services.shared.engine.forwarding import Event
+from services.shared.engine.operations import Rescue, SetMetaId
 from services.shared.engine.streams import META, StreamThread
 from services.shared.records.record import replace
 from services.shared.telemetry.log import Logger
@@ -30,6 +34,7 @@ SETTLE_S: Final = 2.0
 a group. Founding waits until nobody new has come for so long."""
 COMING_NS: Final = 3_000_000_000
 """Who has come back has routes to everybody by then."""
+RESCUE_NS: Final = 300_000_000_000
 LONG_S: Final = 10.0
 """Without a group for so long the log says what is waited for."""
 
@@ -63,16 +68,28 @@ class Nodes:
         """Called with the number of a node at its first heartbeat."""
         self.begin: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         """What is to be done when this node begins to lead all others."""
+        self.conflict = ""
+        """Why JetStream is suspended: another meta group holds data."""
+        self.on_conflict: Callable[[bool], None] = lambda is_suspended: None
+        self.rejoin: Callable[[str], Awaitable[None]] = lambda reason: trio.lowlevel.checkpoint()
+        """Has this node drop its meta replica and join again."""
+        self.has_diverged = False
+        """The meta group has recovered without entries that this node holds."""
 
     async def run(self) -> None:
         """Serves for ever."""
         if self._alone and not self._belongs:
             self._thread.create_meta()
+        if self._alone:
+            self.rescue(1)
         since = self._newest_at = trio.current_time()
         warned = False
         while True:
+            if not self._alone:
+                self._identify()
             self._refresh()
             if not self._alone:
+                await self._keep_to_one_group()
                 self._say(self.roster.own.text())
                 self._found()
             if self._leaders.is_me(META):
@@ -129,6 +146,15 @@ class Nodes:
         self._ordered = 0
         self._news.set()
 
+    def rescue(self, quorum: int) -> None:
+        """Lets the meta group recover from so many nodes, for five minutes."""
+        self._thread.operate(Rescue(META, quorum, RESCUE_NS))
+
+    def note_data(self) -> None:
+        """Tells the others at once when the first stream has been created."""
+        if not self._file.has_data:
+            self._news.set()
+
     def leave(self) -> None:
         """This node stops: the others need not wait until they miss it."""
         if not self._alone:
@@ -158,8 +184,42 @@ class Nodes:
     def _refresh(self) -> None:
         """What this node says is true now."""
         self.roster.own = replace(
-            self.roster.own, follows=self._file.promise.follows, knows=self._belongs, leader=self._leaders.of(META)
-        )
+            self.roster.own, follows=self._file.promise.follows, knows=self._belongs, leader=self._leaders.of(META),
+            meta_id=self._file.meta_id, has_data=self._file.has_data,
+        )  # fmt: skip
+
+    def _identify(self) -> None:
+        """Records which meta group this node belongs to, and whether that has held a stream."""
+        file = self._file
+        if not file.has_data and (self._streams.machine.has_held_streams or self._thread.groups):
+            file.has_data = True
+            with suppress(OSError):  # on a full disk; the streams show it again at the next start
+                file.keep(file.promise)
+        if file.meta_id == meta_identity.UNKNOWN:
+            is_founder = self._belongs and not file.promise.heard
+            self._adopt(
+                meta_identity.new_meta_id(os.urandom) if is_founder else meta_identity.preferred(self.present())
+            )
+
+    def _adopt(self, meta_id: int) -> None:
+        if meta_id != self._file.meta_id:
+            self._file.meta_id = meta_id
+            self._file.keep(replace(self._file.promise, heard=True))
+            self._thread.operate(SetMetaId(meta_id))
+
+    async def _keep_to_one_group(self) -> None:
+        present = self.present()
+        if self.has_diverged:
+            await self.rejoin("the meta group has recovered without entries that this node holds")
+        elif meta_identity.must_yield(self.roster.own, present):
+            await self.rejoin("this node's meta group has never held a stream and yields to another one")
+        elif (conflict := meta_identity.conflict(present)) != self.conflict:
+            self.conflict = conflict
+            self.on_conflict(bool(conflict))
+            if conflict:
+                self._log.error(conflict)
+            else:
+                self._log.info("JetStream resumes: one meta group is left")
 
     def _found(self) -> None:
         if self._belongs:
@@ -167,7 +227,11 @@ class Nodes:
                 # Whatever the log may lose one day, this node never makes another group.
                 self._file.keep(replace(self._file.promise, heard=True))
             return
-        heard = {number: Word(hello.follows, hello.knows) for number, hello in self.roster.others().items()}
+        heard = {
+            number: Word(hello.follows, hello.knows)
+            for number, hello in self.roster.others().items()
+            if meta_identity.are_compatible(hello.meta_id, self._file.meta_id)
+        }
         named = self._expected()
         decision = decide(self._file.promise, heard, me=self._leaders.me, expected=max(named, len(heard) + 1))
         is_complete = FEW <= named <= len(heard) + 1
@@ -192,6 +256,8 @@ class Nodes:
             for hello in self.present():
                 if machine.removed.get(hello.number) != hello.start and self._is_news(hello):
                     await self._streams.commit({"node": _row(hello)})
+            for number in machine.nodes.keys() - {self._leaders.me} if self._alone else ():
+                await self._streams.commit({"remove_node": {"number": number}})
             if not self._ordered:
                 await self.begin()
         except Refusal:
@@ -203,7 +269,10 @@ class Nodes:
     def _is_news(self, hello: Hello) -> bool:
         machine = self._streams.machine
         known = machine.nodes.get(hello.number)
-        if known is None and hello.knows and hello.number not in (self._leaders.me, *machine.removed):
+        if not meta_identity.are_compatible(hello.meta_id, self._file.meta_id):
+            return False
+        may_be_foreign = hello.knows and hello.meta_id <= meta_identity.LEGACY
+        if known is None and may_be_foreign and hello.number not in (self._leaders.me, *machine.removed):
             self._warn(hello, "belongs to another group of nodes, and keeps its own streams")
             return False
         return known != NodeRow(**_row(hello) | {"tags": hello.tags})

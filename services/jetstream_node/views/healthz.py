@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 from services.jetstream_node.accounts import Account
@@ -13,7 +13,17 @@ MEMBERS: Final = {
     "account": "string", "stream": "string", "consumer": "string", "details": "bool",
 }  # fmt: skip
 """The options of a request, with their types."""
-_NO_LEADER: Final = "JetStream has not established contact with a meta leader"
+_LIVENESS: Final = ("js-enabled", "js-enabled-only")
+
+
+@record
+class NodeHealth:
+    """What is wrong with the disk, with the meta group, and with each assigned stream, by group. Empty where nothing is."""
+
+    is_lame_duck: bool = False
+    storage: str = ""
+    meta: str = ""
+    streams: Mapping[int, str] = field(default_factory=dict)
 
 
 @record(kw_only=False)
@@ -26,42 +36,60 @@ class _Fault:
     about: Mapping[str, str] = field(default_factory=dict)
 
 
+def is_local(options: Mapping[str, Any]) -> bool:
+    """Whether the request is a liveness or readiness probe, which depends on this node alone."""
+    return any(options.get(name) for name in (*_LIVENESS, "js-server-only"))
+
+
 def healthz(
-    options: Mapping[str, Any], accounts: Collection[Account], *, failure: str, led: Callable[[int], bool],
-    has_leader: bool,
-) -> dict[str, Any]:  # fmt: skip
-    """The verdict, with the status of the HTTP answer in `status_code`.
-
-    `failure` is why nothing can be stored, `led` whether this node leads a group, `has_leader` whether somebody leads all
-    nodes.
-    """
-    if not failure and not has_leader:
-        failure = _NO_LEADER
-    elif failure:
-        failure = f"JetStream log write error: {failure}"
-    fault = _fault(options, accounts, failure, led)
-    if fault is None:
+    options: Mapping[str, Any], accounts: Collection[Account], *, health: NodeHealth, led: Callable[[int], bool]
+) -> dict[str, Any]:
+    """The verdict, with the status of the HTTP answer in `status_code`. `led` says whether this node leads a group."""
+    first = _node_fault(options, health)
+    if first is not None or is_local(options) or options.get("js-meta-only"):
+        faults = [first] if first else []
+    else:
+        missing = _missing(options, accounts, led)
+        faults = [missing] if missing else list(_stream_faults(options, accounts, health))
+    if not faults:
         return {"status": "ok", "status_code": 200}
+    code = faults[0].code
     if options.get("details"):
-        errors = [{"type": fault.kind, **fault.about, "error": fault.text}]
-        return {"status": "error", "status_code": fault.code, "errors": errors}
-    status = "error" if fault.code == 400 else "unavailable"
-    return {"status": status, "status_code": fault.code, "error": fault.text}
+        errors = [{"type": fault.kind, **fault.about, "error": fault.text} for fault in faults]
+        return {"status": "error", "status_code": code, "errors": errors}
+    return {"status": "error" if code in (400, 500) else "unavailable", "status_code": code, "error": faults[0].text}
 
 
-def _fault(
-    options: Mapping[str, Any], accounts: Collection[Account], failure: str, led: Callable[[int], bool]
-) -> _Fault | None:
-    account, stream, consumer = (options.get(name, "") for name in ("account", "stream", "consumer"))
-    if stream and not account:
+def _node_fault(options: Mapping[str, Any], health: NodeHealth) -> _Fault | None:
+    if options.get("stream") and not options.get("account"):
         return _Fault(400, "BAD_REQUEST", '"account" must not be empty when checking stream health')
-    if consumer and not stream:
+    if options.get("consumer") and not options.get("stream"):
         return _Fault(400, "BAD_REQUEST", '"stream" must not be empty when checking consumer health')
-    if options.get("js-server-only"):
+    if health.is_lame_duck and not any(options.get(name) for name in _LIVENESS):
+        return _Fault(500, "CONNECTION", "failed to be ready for connections after 1ms: server")
+    if is_local(options):
         return None
-    if failure:
-        return _Fault(503, "JETSTREAM", failure)
-    if not account or any(options.get(name) for name in ("js-enabled", "js-enabled-only", "js-meta-only")):
+    if health.storage:
+        return _Fault(503, "JETSTREAM", f"JetStream log write error: {health.storage}")
+    return _Fault(503, "JETSTREAM", health.meta) if health.meta else None
+
+
+def _stream_faults(options: Mapping[str, Any], accounts: Collection[Account], health: NodeHealth) -> Iterator[_Fault]:
+    for account in accounts if health.streams else ():
+        for stream in account.streams.values():
+            about = {"account": account.name, "stream": stream.name}
+            if stream.group in health.streams and all(
+                options.get(key, "") in ("", name) for key, name in about.items()
+            ):
+                text = (
+                    f"JetStream stream '{account.name} > {stream.name}' is not current: {health.streams[stream.group]}"
+                )
+                yield _Fault(503, "STREAM", text, about)
+
+
+def _missing(options: Mapping[str, Any], accounts: Collection[Account], led: Callable[[int], bool]) -> _Fault | None:
+    account, stream, consumer = (options.get(name, "") for name in ("account", "stream", "consumer"))
+    if not account:
         return None
     found = next((each for each in accounts if each.name == account and each.limits is not None), None)
     if found is None:

@@ -29,6 +29,10 @@ _OF_NODE: Final = (
     ("memory_bytes", "Memory that streams take.", "memory"),
     ("storage_bytes", "Disk space that streams take.", "storage"),
 )
+_INCIDENTS: Final = (
+    ("quarantined_replicas", "Replicas in the quarantine directory.", "quarantined"),
+    ("groups_without_quorum", "Raft groups on this node that have no quorum.", "groups_without_quorum"),
+)
 _OF_STREAM: Final = (
     ("messages", "Messages in a stream.", "messages"),
     ("bytes", "Their bytes.", "bytes"),
@@ -62,6 +66,11 @@ def stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
         ("request_errors", "Those of them that were refused.", "errors"),
     ):
         yield metric("counter", f"natsfleet_jetstream_{name}_total", text, [(ALONE, jsz["api"][of])])
+    incidents = jsz.get("incidents", {})
+    for name, text, of in _INCIDENTS:
+        yield metric("gauge", f"natsfleet_jetstream_{name}", text, [(ALONE, incidents.get(of, 0))])
+    recoveries = [(ALONE, incidents.get("recoveries", 0))]
+    yield metric("counter", "natsfleet_jetstream_recoveries_total", "Groups recovered after a lost quorum.", recoveries)
     yield from _accounts(jsz.get("account_details", ()))
     streams = led_streams(views)
     yield from _streams(streams[:ROWS_MAX])

@@ -230,8 +230,6 @@ _FIXED: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher]),
     ("StreamMaxBufferedSize", lambda options: str(_jetstream(options).max_buffered_bytes)),
     ("StreamMaxBufferedMsgs", lambda options: str(_jetstream(options).max_buffered_messages)),
-    ("JetStreamMaxMemory", lambda options: str(_jetstream(options).max_memory_bytes)),
-    ("JetStreamMaxStore", lambda options: str(_jetstream(options).max_file_bytes)),
     ("fleet routers", lambda options: str(options.fleet.routers)),
     ("fleet pending_bytes_max", lambda options: str(options.fleet.pending_bytes_max)),
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
@@ -342,6 +340,10 @@ def _lines(old: Options, new: Options) -> Iterator[str]:
         yield "Reloaded: tags"
     if old.server_metadata != new.server_metadata:
         yield "Reloaded: metadata"
+    if _jetstream(old).max_memory_bytes != _jetstream(new).max_memory_bytes:
+        yield f"Reloaded: JetStream max_mem_store = {_jetstream(new).max_memory_bytes}"
+    if _jetstream(old).max_file_bytes != _jetstream(new).max_file_bytes:
+        yield f"Reloaded: JetStream max_file_store = {_jetstream(new).max_file_bytes}"
     if _jetstream(old).limits != _jetstream(new).limits:
         yield "Reloaded: JetStream limits"
     yield from _proxy_lines(_trusted_proxies(old), _trusted_proxies(new))

@@ -8,8 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 
+import msgspec
+
 from services.shared.engine import _native
 from services.shared.engine.forwarding import Forwarding
+from services.shared.engine.operations import Operation
 from services.shared.records.record import fields, record
 
 StreamEvent: TypeAlias = tuple[Any, ...]
@@ -82,6 +85,7 @@ class StreamThread:
     | `answer` | ticket, JSON or None, why not as `(code, err_code, description)` | |
     | `piece` | ticket, where to go on or 0, data | answers `archive` |
     | `note` | group, JSON | something happened in a stream |
+    | `incident` | group, JSON | see `operations.Incident` |
     | `found` | text | for the log |
     | `failed` | text | why the log cannot be written; empty when it can again |
 
@@ -178,11 +182,15 @@ class StreamThread:
         """Has another node lead a group that this one leads; 0 for the one that is most up to date."""
         self._streams.transfer(group, node)
 
+    def operate(self, operation: Operation, ticket: int = 0) -> None:
+        """Carries out an operation about health or recovery."""
+        self._streams.operate(msgspec.json.encode(operation).decode(), ticket)
+
     def group_view(self, group: int, ticket: int) -> None:
         """Asks how a group looks from here.
 
         The answer is `{leader, term, vote, commit, applied, floor, last, last_term, voters, others}`. Entries up to
-        `floor` are not in the log any more. A leader knows the others, each `{node, lag, silent_ns, alive}`.
+        `floor` are not in the log any more. A leader knows the others, each `{node, lag, silent_ns, alive, current}`.
         """
         self._streams.group_view(group, ticket)
 

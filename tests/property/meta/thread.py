@@ -178,6 +178,9 @@ class SimulatedThread:
     def view(self, group: int, question: str, ticket: int) -> None:
         self._answer(ticket, {"state": STATE} if "info" in question else {"consumers": []})
 
+    def operate(self, operation: Any, ticket: int = 0) -> None:
+        self._answer(ticket, {})
+
     def group_view(self, group: int, ticket: int) -> None:
         found = self._groups.by_number[group]
         voters = sorted(node for node, _ in found.members)

@@ -5,14 +5,14 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::store::{Blocks, MemoryBlocks, Name, StorageFault};
 
 use super::encryption::{Content, Keys};
+use super::open_files::{FileKey, OpenFiles};
+use crate::forwarder::lock;
 
-/// Open files that are kept for reading.
-const OPEN_MAX: usize = 8;
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
@@ -30,15 +30,20 @@ pub(crate) enum StreamFiles {
 pub(crate) struct BlockFiles {
     directory: PathBuf,
     keys: Keys,
-    /// The files that were used last, the latest at the end.
-    open: Mutex<Vec<(Name, Content)>>,
+    open: Arc<Mutex<OpenFiles>>,
+    number: u64,
+    is_writable: bool,
 }
 
 fn fault(error: &io::Error) -> StorageFault {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageFault::Full,
         io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StorageFault::Missing,
-        _ => StorageFault::Failed(error.to_string()),
+        // What file systems answer for a bad sector or a failed checksum.
+        _ if matches!(error.raw_os_error(), None | Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN)) => {
+            StorageFault::Failed(error.to_string())
+        }
+        _ => StorageFault::Unavailable(error.to_string()),
     }
 }
 
@@ -62,12 +67,18 @@ pub(crate) fn make_directory(directory: &Path) -> io::Result<()> {
 
 impl BlockFiles {
     /// The files in this directory, which is made if there is none.
-    pub(crate) fn open(directory: PathBuf, keys: Keys) -> io::Result<Self> {
+    pub(crate) fn open(directory: PathBuf, keys: Keys, open: &Arc<Mutex<OpenFiles>>) -> io::Result<Self> {
         make_directory(&directory)?;
         if let Some(parent) = directory.parent() {
             sync_directory(parent)?;
         }
-        Ok(Self { directory, keys, open: Mutex::new(Vec::new()) })
+        let number = lock(open).next_number();
+        Ok(Self { directory, keys, open: Arc::clone(open), number, is_writable: true })
+    }
+
+    /// The files in a directory that is only read.
+    pub(crate) fn read_only(directory: PathBuf, keys: Keys) -> Self {
+        Self { directory, keys, open: Arc::default(), number: 0, is_writable: false }
     }
 
     /// Has the file do something. It is made where `make` says so.
@@ -77,29 +88,16 @@ impl BlockFiles {
         make: bool,
         act: impl FnOnce(&mut Content) -> io::Result<T>,
     ) -> Result<T, StorageFault> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = open.iter().position(|(known, _)| *known == name) {
-            let last = open.len() - 1;
-            open.swap(at, last);
-        } else {
-            let path = self.directory.join(name.to_string());
+        let open = || {
             let mut options = OpenOptions::new();
-            options.read(true).write(true).create(make).mode(FILE_MODE);
-            let file =
-                options.open(path).and_then(|file| Content::of(file, &self.keys)).map_err(|error| fault(&error))?;
-            if open.len() >= OPEN_MAX {
-                open.remove(0);
-            }
-            open.push((name, file));
-        }
-        match open.last_mut() {
-            Some((_, file)) => act(file).map_err(|error| fault(&error)),
-            None => Err(StorageFault::Missing),
-        }
+            options.read(true).write(self.is_writable).create(make).mode(FILE_MODE);
+            Content::of(options.open(self.directory.join(name.to_string()))?, &self.keys)
+        };
+        lock(&self.open).get(FileKey(self.number, name), open).and_then(act).map_err(|error| fault(&error))
     }
 
     fn forget(&self, name: Name) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|(known, _)| *known != name);
+        lock(&self.open).close(FileKey(self.number, name));
     }
 
     /// Writes a new file and gives it the name of the old one. A state file is written where it is when there is no room
@@ -127,6 +125,12 @@ impl BlockFiles {
             }
         }
         sync_directory(&self.directory)
+    }
+}
+
+impl Drop for BlockFiles {
+    fn drop(&mut self) {
+        lock(&self.open).close_directory(self.number);
     }
 }
 
@@ -255,8 +259,8 @@ mod tests {
     #[test]
     fn files_are_what_was_written() {
         let directory = std::env::temp_dir().join(format!("block-files-{}", std::process::id()));
-        let mut files = BlockFiles::open(directory.clone(), Keys::default()).unwrap();
-        for number in 0..2 * OPEN_MAX as u64 {
+        let mut files = BlockFiles::open(directory.clone(), Keys::default(), &Arc::default()).unwrap();
+        for number in 0..16 {
             files.write(Name::Block(number), 0, b"hello").unwrap();
             files.write(Name::Block(number), 5, &number.to_le_bytes()).unwrap();
             files.sync(Name::Block(number)).unwrap();
@@ -270,7 +274,7 @@ mod tests {
         files.remove(Name::Block(3)).unwrap();
         files.remove(Name::Block(3)).unwrap();
         assert_eq!(files.read(Name::Block(3), 5, &mut read), Err(StorageFault::Missing));
-        assert_eq!(files.list().unwrap().len(), 2 * OPEN_MAX);
+        assert_eq!(files.list().unwrap().len(), 16);
         assert!(files.list().unwrap().contains(&(Name::State(0), 5)));
         fs::remove_dir_all(directory).unwrap();
     }

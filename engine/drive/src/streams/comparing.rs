@@ -1,14 +1,11 @@
-//! Whether all members of a group have the same: leaders ask now and then, and the majority is right.
+//! Compares the content of replicas in the background; the majority is right.
 //!
-//! Streams remember a hash over everything at certain entries ([`Stream::mark`]). Nodes tell each other those hashes in messages
-//! that come where packets do, with the sender as reply subject. What is lost is asked again the next time.
+//! A leader has all replicas hash one range of messages after another (`Stream::request_digest`), and each follower sends it the result.
+//! A stream is read once from its start after a change of leader or a peer's restart, and after that only as it changes.
 //!
-//! Whoever differs, or cannot read what it has, comes again from the others: one after another, as the leader permits, so that a
-//! majority always has everything.
-//!
-//! [`Stream::mark`]: natsfleet_streams::stream::Stream::mark
+//! A replica that differs, or cannot read its messages, is rebuilt: one at a time, as the leader permits.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use natsfleet_streams::groups::{Other, PeerId, Role};
 use natsfleet_streams::stream::Address;
@@ -16,15 +13,20 @@ use natsfleet_streams::stream::Address;
 use super::keeper::Keeper;
 use super::Event;
 
-/// How often a leader asks.
-const COMPARE_NS: u64 = 10_000_000_000;
+/// A node requests one digest per interval, which bounds the reading at 10 MiB/s.
+const REQUEST_NS: u64 = 100_000_000;
+/// How long after a change a stream is compared.
+const DELAY_NS: u64 = 5_000_000_000;
+/// The size of an entry that holds only a request.
+const REQUEST_ENTRY_BYTES: usize = 22;
+/// How many of a group's latest digests are remembered for late answers.
+const ROUNDS_MAX: usize = 8;
 /// A member that lacks fewer entries than this counts as one that has everything.
 const NEARLY: u64 = 64;
 /// Group, entry and hash.
 const FACT_BYTES: usize = 20;
 
 /// What a message is, by its first byte.
-const ASKED: u8 = 1;
 const ANSWERED: u8 = 2;
 const DIFFERS: u8 = 3;
 const DAMAGED: u8 = 4;
@@ -38,26 +40,37 @@ struct Fact {
     hash: u64,
 }
 
-/// What this node has asked for, as the leader of groups.
+/// How far a group that this node leads has been compared.
+#[derive(Default)]
+struct Scan {
+    next: u64,
+    /// The hashes at each entry, by node.
+    rounds: BTreeMap<u64, BTreeMap<u32, u64>>,
+    is_queued: bool,
+    /// A difference without a majority has been logged.
+    is_reported: bool,
+}
+
+/// See the module documentation.
 #[derive(Default)]
 pub(super) struct Comparing {
-    /// By group: what it has itself, and what others answered.
-    asked: BTreeMap<u32, (Fact, BTreeMap<u32, u64>)>,
-    /// By group: who was permitted to begin again. It is another member afterwards.
+    scans: BTreeMap<u32, Scan>,
+    /// When each group is due.
+    queue: BTreeSet<(u64, u32)>,
+    /// By group: the replica that was permitted to rebuild. It has another peer id afterwards.
     leaving: BTreeMap<u32, PeerId>,
-    pub(super) due_ns: u64,
-    has_more: bool,
+    next_request_ns: u64,
 }
 
 impl Comparing {
-    /// When there is something to ask. Groups in which nothing happens need no comparison.
     pub(super) fn due_ns(&self) -> Option<u64> {
-        self.has_more.then_some(self.due_ns)
+        self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns))
     }
 
-    /// There are entries since the last time.
-    pub(super) fn note(&mut self) {
-        self.has_more = true;
+    fn enqueue(&mut self, group: u32, due_ns: u64) {
+        if self.scans.get_mut(&group).is_some_and(|scan| !std::mem::replace(&mut scan.is_queued, true)) {
+            self.queue.insert((due_ns, group));
+        }
     }
 }
 
@@ -85,29 +98,62 @@ impl Keeper {
         self.effects.send(address, to.as_bytes(), from.as_bytes(), b"", &message);
     }
 
-    /// Asks the other members of groups that this node leads, if it is time.
+    /// Compares all that this node leads from the start: a peer may have come back with other files.
+    pub(super) fn compare_all(&mut self) {
+        for group in self.comparing.scans.keys().copied().collect::<Vec<_>>() {
+            self.compare_from_start(group);
+        }
+    }
+
+    /// Compares a stream from its start if this node leads it, and forgets it otherwise.
+    pub(super) fn compare_from_start(&mut self, group: u32) {
+        if self.streams.get(&group).is_some_and(|hosted| hosted.leads && hosted.unlogged.is_none()) {
+            self.comparing.scans.entry(group).or_default().next = 0;
+            self.comparing.enqueue(group, self.elapsed_ns() + DELAY_NS);
+        } else {
+            self.comparing.scans.remove(&group);
+        }
+    }
+
+    /// Requests the next digest, if it is time.
     pub(super) fn ask_for_hashes(&mut self) {
         let now_ns = self.elapsed_ns();
-        if self.comparing.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
-            return;
-        }
-        (self.comparing.due_ns, self.comparing.has_more) = (now_ns + COMPARE_NS, false);
-        let mut questions: BTreeMap<u32, Vec<Fact>> = BTreeMap::new();
-        for (&group, hosted) in self.streams.iter().filter(|(_, hosted)| hosted.leads && hosted.unlogged.is_none()) {
-            let (entry, hash) = hosted.stream.mark();
-            let known = self.comparing.asked.get(&group).is_some_and(|(fact, _)| fact.entry == entry);
-            if entry == 0 || known {
-                continue;
-            }
-            let fact = Fact { group, entry, hash };
-            self.comparing.asked.insert(group, (fact, BTreeMap::new()));
-            for other in self.groups.view(group, now_ns).into_iter().flat_map(|view| view.others) {
-                questions.entry(other.peer.node).or_default().push(fact);
+        while self.comparing.due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
+            let Some((_, group)) = self.comparing.queue.pop_first() else { return };
+            let Some(scan) = self.comparing.scans.get_mut(&group) else { continue };
+            let has_others = self.groups.view(group, now_ns).is_some_and(|view| !view.others.is_empty());
+            scan.is_queued = false;
+            if let Some(hosted) = self.streams.get(&group).filter(|_| has_others && !self.space.is_full) {
+                hosted.stream.request_digest(scan.next, &mut self.effects);
+                self.comparing.next_request_ns = now_ns + REQUEST_NS;
+                self.settle(group);
             }
         }
-        let streams = &self.streams;
-        self.comparing.asked.retain(|group, _| streams.get(group).is_some_and(|hosted| hosted.leads));
-        questions.into_iter().for_each(|(node, facts)| self.tell(node, ASKED, &facts));
+    }
+
+    /// A stream has applied an entry of so many bytes.
+    pub(super) fn note_applied(&mut self, group: u32, bytes: usize) {
+        let Some(stream) = self.streams.get(&group).map(|hosted| &hosted.stream) else { return };
+        let digest = stream.digest().filter(|digest| digest.entry == stream.applied());
+        let now_ns = self.elapsed_ns();
+        if let Some(digest) = digest {
+            let fact = Fact { group, entry: digest.entry, hash: digest.hash };
+            if let Some(scan) = self.comparing.scans.get_mut(&group).filter(|scan| scan.next == digest.from) {
+                scan.next = digest.next;
+                if !digest.is_last {
+                    scan.is_queued = true;
+                    self.comparing.queue.retain(|(_, queued)| *queued != group);
+                    self.comparing.queue.insert((now_ns, group));
+                }
+            }
+            match self.groups.role(group) {
+                Some(Role::Follower(Some(leader))) => self.tell(leader.node, ANSWERED, &[fact]),
+                _ => self.judge(self.me().node, fact),
+            }
+        }
+        if bytes != REQUEST_ENTRY_BYTES {
+            self.comparing.enqueue(group, now_ns + DELAY_NS);
+        }
     }
 
     /// Takes what another node says about hashes.
@@ -118,24 +164,20 @@ impl Keeper {
         else {
             return;
         };
-        let mine = |fact: &Fact| self.streams.get(&fact.group).and_then(|hosted| hosted.stream.hash_at(fact.entry));
         match kind {
-            ASKED => {
-                let answer = read(facts).filter_map(|fact| Some(Fact { hash: mine(&fact)?, ..fact }));
-                let answer: Vec<Fact> = answer.collect();
-                self.tell(node, ANSWERED, &answer);
-            }
             ANSWERED => read(facts).for_each(|fact| self.judge(node, fact)),
             DIFFERS => {
-                let wrong = read(facts).filter(|fact| mine(fact).is_some_and(|hash| hash != fact.hash));
-                let wrong: Vec<u32> = wrong.map(|fact| fact.group).collect();
-                self.damaged.extend(wrong);
+                // A replica that has been rebuilt meanwhile has no digest.
+                let has_digest =
+                    |group: &u32| self.streams.get(group).is_some_and(|hosted| hosted.stream.digest().is_some());
+                self.damaged.extend(read(facts).map(|fact| fact.group).filter(has_digest));
             }
             DAMAGED => read(facts).for_each(|fact| self.permit(node, fact)),
             PERMITTED => {
                 for fact in read(facts) {
-                    if self.damaged.remove(&fact.group) {
-                        self.rebuild(fact.group);
+                    let reason = "its content is damaged or differs from that of the other replicas";
+                    if self.damaged.contains(&fact.group) && self.rebuild(fact.group, reason) {
+                        self.damaged.remove(&fact.group);
                     }
                 }
             }
@@ -143,32 +185,30 @@ impl Keeper {
         }
     }
 
-    /// Another member answered: where a majority agrees, whoever has something else is wrong.
+    /// Takes a replica's hash. Where a majority agrees, a replica with another hash is wrong.
     fn judge(&mut self, node: u32, fact: Fact) {
         let Some(voters) = self.groups.view(fact.group, self.elapsed_ns()).map(|view| view.voters.len()) else {
             return;
         };
-        let Some((own, answers)) = self.comparing.asked.get_mut(&fact.group) else { return };
-        if own.entry != fact.entry {
-            return;
+        let Some(scan) = self.comparing.scans.get_mut(&fact.group) else { return };
+        let hashes = scan.rounds.entry(fact.entry).or_default();
+        hashes.insert(node, fact.hash);
+        let hashes = hashes.clone();
+        if scan.rounds.len() > ROUNDS_MAX {
+            scan.rounds.pop_first();
         }
-        answers.insert(node, fact.hash);
-        let own = *own;
-        let all: Vec<(u32, u64)> = answers.iter().map(|(node, hash)| (*node, *hash)).chain([(0, own.hash)]).collect();
-        let agree = |hash: u64| all.iter().filter(|(_, other)| *other == hash).count();
-        let Some(&(_, right)) = all.iter().find(|(_, hash)| agree(*hash) > voters / 2) else {
-            if all.len() >= voters {
-                let text = format!("members of group {} differ at entry {}: nobody is right", own.group, own.entry);
-                self.outbox.put([Event::Found(text)]);
+        let has_majority =
+            |hash: &&u64| hashes.values().filter(|other| other == hash).count() > voters.max(hashes.len()) / 2;
+        let Some(&right) = hashes.values().find(has_majority) else {
+            if hashes.len() >= voters && !std::mem::replace(&mut scan.is_reported, true) {
+                self.report(fact.group, &serde_json::json!({"what": "replicas_differ", "index": fact.entry}));
             }
             return;
         };
-        for (node, _) in all.into_iter().filter(|(_, hash)| *hash != right) {
-            match node {
-                0 => {
-                    self.damaged.insert(own.group);
-                }
-                _ => self.tell(node, DIFFERS, &[Fact { hash: right, ..own }]),
+        for (node, _) in hashes.into_iter().filter(|(_, hash)| *hash != right) {
+            match node == self.me().node {
+                true => drop(self.damaged.insert(fact.group)),
+                false => self.tell(node, DIFFERS, &[fact]),
             }
         }
     }
@@ -207,7 +247,8 @@ impl Keeper {
         }
         let has_all = |other: &&Other| view.voters.contains(&other.peer) && other.alive && other.lag < NEARLY;
         let sound = view.others.iter().filter(|other| other.peer != peer).filter(has_all).count() + 1;
-        if sound > view.voters.len() / 2 {
+        // Of two replicas the leader is then the only copy, from which the group recovers.
+        if sound > view.voters.len() / 2 || (view.voters.len() == 2 && !self.damaged.contains(&fact.group)) {
             self.comparing.leaving.insert(fact.group, peer);
             self.tell(node, PERMITTED, &[fact]);
         }

@@ -72,6 +72,13 @@ pub enum Event {
         /// What, as JSON.
         text: String,
     },
+    /// Something happened to this node's replica of a group.
+    Incident {
+        /// Which group.
+        group: u32,
+        /// What, as JSON.
+        text: String,
+    },
     /// Something is not as it should be; for the log.
     Found(String),
     /// Why the log cannot be written, so that nothing is accepted; nothing when it can be written again.

@@ -6,9 +6,13 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use natsfleet_streams::store::{check_versions, StorageFault};
 
 use super::block_files::{make_directory, sync_directory, BlockFiles};
 use super::encryption::Keys;
+use super::open_files::OpenFiles;
 
 /// The directories of all streams.
 #[derive(Debug)]
@@ -16,6 +20,7 @@ pub(super) struct Folders {
     streams: PathBuf,
     quarantine: PathBuf,
     keys: Keys,
+    open: Arc<Mutex<OpenFiles>>,
 }
 
 fn remove(directory: &Path) -> io::Result<()> {
@@ -28,7 +33,12 @@ fn remove(directory: &Path) -> io::Result<()> {
 impl Folders {
     /// Below this directory.
     pub(super) fn new(directory: &Path, keys: Keys) -> Self {
-        Self { streams: directory.join("streams"), quarantine: directory.join("quarantine"), keys }
+        Self {
+            streams: directory.join("streams"),
+            quarantine: directory.join("quarantine"),
+            keys,
+            open: Arc::default(),
+        }
     }
 
     fn of(&self, group: u32) -> PathBuf {
@@ -59,6 +69,23 @@ impl Folders {
         Ok(groups)
     }
 
+    /// Refuses a store with a stream that this release cannot read. Changes nothing.
+    pub(super) fn check_versions(&self) -> io::Result<()> {
+        for directory in self.groups()?.into_iter().map(|group| self.of(group)) {
+            let files = BlockFiles::read_only(directory.clone(), self.keys.clone());
+            if let Err(StorageFault::Unavailable(why)) = check_versions(&files) {
+                return Err(io::Error::other(format!("{}: {why}", directory.display())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what has come of a snapshot that will not be completed.
+    pub(super) fn abandon(&self, group: u32) {
+        // What stays is removed with the next snapshot or start.
+        let _stays = remove(&self.incoming(group));
+    }
+
     /// The files of a stream: none yet, if it is new.
     pub(super) fn open(&self, group: u32) -> io::Result<BlockFiles> {
         let (here, former) = (self.of(group), self.former(group));
@@ -67,13 +94,13 @@ impl Folders {
         }
         remove(&former)?;
         remove(&self.incoming(group))?;
-        BlockFiles::open(here, self.keys.clone())
+        BlockFiles::open(here, self.keys.clone(), &self.open)
     }
 
     /// Empty files for a state that comes.
     pub(super) fn begin(&self, group: u32) -> io::Result<BlockFiles> {
         remove(&self.incoming(group))?;
-        BlockFiles::open(self.incoming(group), self.keys.clone())
+        BlockFiles::open(self.incoming(group), self.keys.clone(), &self.open)
     }
 
     /// Puts the state that came in the place of the present one, and gives its files. `keep` or `take_back` has to follow.
@@ -84,7 +111,7 @@ impl Folders {
             fs::rename(&here, &former)?;
         }
         fs::rename(self.incoming(group), &here).inspect_err(|_| drop(fs::rename(&former, &here)))?;
-        BlockFiles::open(here, self.keys.clone())
+        BlockFiles::open(here, self.keys.clone(), &self.open)
     }
 
     /// The state that came is right: the former one goes.

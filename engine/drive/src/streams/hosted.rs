@@ -4,8 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use natsfleet_streams::entry::Entry;
 use natsfleet_streams::groups::{PeerId, Role};
-use natsfleet_streams::store::MemoryBlocks;
-use natsfleet_streams::stream::{Refusal, Setup, Storage, Stream, StreamConfig};
+use natsfleet_streams::store::{MemoryBlocks, StorageFault};
+use natsfleet_streams::stream::{Damage, Effects, Refusal, Setup, Storage, Stream, StreamConfig};
+use serde_json::json;
 
 use super::block_files::StreamFiles;
 use super::keeper::Keeper;
@@ -37,6 +38,10 @@ pub(super) struct Hosted {
     pub(super) logged_bytes: u64,
     /// It could not be written down the last time, and people know.
     pub(super) unwritten: bool,
+    /// Reserved space was released for its checkpoint, which has not succeeded since.
+    pub(super) has_used_reserve: bool,
+    /// The WAL was told that it may forget the entries up to this one.
+    pub(super) released_to: u64,
     /// When it has something to do by itself, as it stands in `Keeper::due`.
     pub(super) due: Option<i64>,
 }
@@ -44,6 +49,7 @@ pub(super) struct Hosted {
 impl Hosted {
     fn new(stream: Stream<StreamFiles>) -> Self {
         Self {
+            released_to: stream.applied(),
             stream,
             entry: None,
             queued: VecDeque::new(),
@@ -53,9 +59,14 @@ impl Hosted {
             orders: BTreeSet::new(),
             logged_bytes: 0,
             unwritten: false,
+            has_used_reserve: false,
             due: None,
         }
     }
+}
+
+fn unavailable(error: std::io::Error) -> Damage {
+    StorageFault::Unavailable(error.to_string()).into()
 }
 
 impl Keeper {
@@ -63,8 +74,9 @@ impl Keeper {
     pub(super) fn open_stream(&mut self, setup: Setup, config: &str, home: &Home, ticket: u64) {
         let group = setup.group;
         if !self.streams.contains_key(&group) {
-            if let Err(text) = self.load_stream(setup, config, home) {
-                return self.answer(ticket, Err(Refusal::new(500, 10_049, text)));
+            if let Err(damage) = self.load_stream(setup, config, home) {
+                let code = if matches!(damage, Damage::Storage(_)) { 503 } else { 500 };
+                return self.answer(ticket, Err(Refusal::new(code, 10_049, damage.to_string())));
             }
         }
         self.view(group, r#"{"consumers":{}}"#, ticket);
@@ -74,21 +86,20 @@ impl Keeper {
         }
     }
 
-    fn load_stream(&mut self, mut setup: Setup, config: &str, home: &Home) -> Result<(), String> {
+    fn load_stream(&mut self, mut setup: Setup, config: &str, home: &Home) -> Result<(), Damage> {
         let (group, me) = (setup.group, self.groups.me());
-        let config = StreamConfig::parse(config)?;
+        let config = StreamConfig::parse(config).map_err(Damage::File)?;
         let is_known = self.found.contains(&group);
         let has_others = home.nodes.iter().any(|node| *node != me.node);
         setup.in_memory = config.storage == Storage::Memory && !has_others && !is_known;
         if setup.in_memory {
             let files = StreamFiles::Memory(MemoryBlocks::default());
-            let (stream, _) = Stream::open(setup, config, files).map_err(|damage| damage.to_string())?;
+            let (stream, _) = Stream::open(setup, config, files)?;
             self.streams.insert(group, Hosted { unlogged: Some(0), ..Hosted::new(stream) });
             return Ok(());
         }
         let (stream, applied) = match self.open_files(setup.clone(), config.clone()) {
-            // The others decide without this one.
-            Err(damage) if home.nodes.len() > 2 => {
+            Err(Damage::File(damage)) if has_others => {
                 self.set_aside(group, &damage)?;
                 self.open_files(setup, config)?
             }
@@ -98,6 +109,10 @@ impl Keeper {
         self.found.remove(&group);
         let now_ns = self.elapsed_ns();
         if !has_others {
+            if !is_known && !home.birth.contains(&me) {
+                // The only replica has lost its WAL, or its whole disk.
+                self.report(group, &json!({"what": "recovered", "last": applied}));
+            }
             self.groups.create(group, &[me], now_ns);
         } else if home.birth.contains(&me) && !is_known && applied == 0 {
             self.groups.create(group, &home.birth, now_ns);
@@ -108,6 +123,9 @@ impl Keeper {
         if is_known || applied > 0 {
             self.groups.start(group, applied, now_ns);
         }
+        self.groups.assign(group, &home.nodes);
+        self.checkpoints.opened(group, applied);
+        self.settle(group);
         Ok(())
     }
 
@@ -116,36 +134,86 @@ impl Keeper {
         &mut self,
         setup: Setup,
         config: StreamConfig,
-    ) -> Result<(Stream<StreamFiles>, u64), String> {
-        let files = self.folders.open(setup.group).map_err(|error| error.to_string())?;
+    ) -> Result<(Stream<StreamFiles>, u64), Damage> {
+        let files = self.folders.open(setup.group).map_err(unavailable)?;
         let name = setup.name.clone();
-        let opened = Stream::open(setup, config, StreamFiles::Disk(files));
-        let (stream, report) = opened.map_err(|damage| damage.to_string())?;
+        let (stream, report) = Stream::open(setup, config, StreamFiles::Disk(files))?;
         self.outbox.put(report.findings.into_iter().map(|text| Event::Found(format!("stream {name:?}: {text}"))));
         Ok((stream, report.applied))
     }
 
-    /// Damaged files are kept for people, but not used any more.
-    pub(super) fn set_aside(&mut self, group: u32, damage: &str) -> Result<(), String> {
-        let aside = self.folders.set_aside(group, damage).map_err(|error| error.to_string())?;
-        let text = format!("the stream of group {group} is damaged and comes again from other nodes: {damage}");
-        self.outbox.put([Event::Found(format!("{text}; what it had is in {}", aside.display()))]);
+    /// Moves a stream's files to quarantine.
+    fn set_aside(&mut self, group: u32, reason: &str) -> Result<(), Damage> {
+        let aside = self.folders.set_aside(group, reason).map_err(unavailable)?;
+        self.report(group, &json!({"what": "quarantined", "reason": reason, "path": aside.to_string_lossy()}));
         Ok(())
     }
 
-    /// What a stream has here cannot be relied on: the other members give everything again.
-    pub(super) fn rebuild(&mut self, group: u32) {
-        let Some(hosted) = self.streams.get(&group) else { return };
+    /// Writes all of a replica's WAL entries into its files, committed or not, so that the files alone hold all it had.
+    fn consolidate(&mut self, stream: &mut Stream<StreamFiles>) -> Result<(), StorageFault> {
+        let (group, applied) = (stream.setup().group, stream.applied());
+        // What comes before a damaged entry is still worth keeping.
+        let _damaged =
+            self.groups.replay(group, applied, |index, data| stream.apply(index, data, &mut Effects::default()));
+        stream.checkpoint().map(drop)
+    }
+
+    /// Quarantines a replica and has the other members send everything again. Returns false if that has to be tried later.
+    pub(super) fn rebuild(&mut self, group: u32, reason: &str) -> bool {
+        let Some(hosted) = self.streams.get(&group) else { return true };
         let (setup, config) = (hosted.stream.setup().clone(), hosted.stream.config().clone());
         self.drop_states(group);
-        let aside = self.set_aside(group, "it differs from what other nodes have, or cannot be read");
-        match aside.and_then(|()| self.open_files(setup, config)) {
+        // The empty replacement is made first: on a full disk the old files stay in place.
+        let prepared = self.folders.begin(group).map_err(unavailable);
+        let prepared = prepared.and_then(|files| Stream::open(setup.clone(), config.clone(), StreamFiles::Disk(files)));
+        let replaced = prepared
+            .and_then(|_| self.set_aside(group, reason))
+            .and_then(|()| self.folders.replace(group).map_err(unavailable));
+        match replaced.and_then(|_| self.open_files(setup, config)) {
             Ok((stream, _)) => {
                 self.streams.insert(group, Hosted::new(stream));
                 self.groups.start_over(group, self.elapsed_ns());
+                true
             }
-            Err(text) => self.outbox.put([Event::Found(format!("group {group} cannot be rebuilt: {text}"))]),
+            Err(why) => {
+                self.outbox.put([Event::Found(format!("group {group} cannot be rebuilt: {why}"))]);
+                false
+            }
         }
+    }
+
+    /// Rebuilds the replicas whose history the group has left behind.
+    pub(super) fn rebuild_diverged(&mut self) {
+        for group in std::mem::take(&mut self.diverged) {
+            let Some(mut hosted) = self.streams.remove(&group) else { continue };
+            let is_full = self.consolidate(&mut hosted.stream) == Err(StorageFault::Full);
+            self.streams.insert(group, hosted);
+            if is_full || !self.rebuild(group, "the group resumed without entries that this replica may hold") {
+                self.diverged.insert(group);
+            }
+        }
+    }
+
+    /// Quarantines what this node has of a stream that it is not to have. `remove_stream` has to follow.
+    pub(super) fn retire(&mut self, group: u32, reason: &str) -> Result<(), String> {
+        self.drop_states(group);
+        let stream = match self.streams.remove(&group) {
+            Some(hosted) => Ok(hosted.stream),
+            None => {
+                self.open_files(Setup { group, ..Setup::default() }, StreamConfig::default()).map(|(stream, _)| stream)
+            }
+        };
+        match stream {
+            Ok(mut stream) => {
+                self.consolidate(&mut stream).map_err(|fault| fault.to_string())?;
+                if stream.bytes() == 0 {
+                    return Ok(());
+                }
+            }
+            Err(Damage::Storage(fault)) => return Err(fault.to_string()),
+            Err(Damage::File(_)) => {}
+        }
+        self.set_aside(group, reason).map_err(|damage| damage.to_string())
     }
 
     /// Removes a stream with everything that it has here.
@@ -153,10 +221,13 @@ impl Keeper {
         self.groups.remove(group);
         self.found.remove(&group);
         self.touched.remove(&group);
+        self.allowances.count(group, None);
+        self.checkpoints.reclaim_soon();
         self.drop_states(group);
         if let Some(hosted) = self.streams.remove(&group) {
             self.refuse_orders(hosted.orders);
         }
+        self.compare_from_start(group);
         self.removed.push((group, ticket));
     }
 
@@ -186,7 +257,7 @@ impl Keeper {
         let setup = Setup { in_memory: false, ..hosted.stream.setup().clone() };
         let config = hosted.stream.config().clone();
         self.folders.replace(group).map_err(|error| error.to_string())?;
-        let (stream, applied) = self.open_files(setup, config)?;
+        let (stream, applied) = self.open_files(setup, config).map_err(|damage| damage.to_string())?;
         self.take_role(group, Role::Follower(None));
         self.streams.insert(group, Hosted::new(stream));
         let (me, now_ns) = (self.groups.me(), self.elapsed_ns());

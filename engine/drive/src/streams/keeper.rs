@@ -8,7 +8,8 @@
 //! keeper ── the loop: what is heard and delivered     turns ── the log: what goes into a turn, what follows from it
 //! hosted ── streams that come and go                  states ── states for members that are behind
 //! orders ── what is asked of a stream or a group      meta ── the group of the control plane
-//! transfers ── groups that others are to lead
+//! transfers ── groups that others are to lead         operations ── health and recovery
+//! checkpoints ── when streams write them              space, reserve ── WAL size and full disks
 //! comparing ── whether all members have the same      folders, block_files, log_files ── the disk
 //! ```
 
@@ -20,11 +21,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use natsfleet_core::intake;
 use natsfleet_streams::entry::{Entry, Heard};
 use natsfleet_streams::groups::{Groups, PeerId, Settings, Turn};
-use natsfleet_streams::stream::{Effects, Refusal, What};
+use natsfleet_streams::stream::{Effects, Refusal, What, CLOCK_STEP_NS};
 
 use crate::forwarder::Shared;
 
-use super::allowances::Allowances;
+use super::allowances::{Allowances, Share};
+use super::checkpoints::Checkpoints;
 use super::comparing::Comparing;
 use super::events::Outbox;
 use super::exchange::Exchange;
@@ -32,6 +34,9 @@ use super::folders::Folders;
 use super::hosted::Hosted;
 use super::log_files::LogFolder;
 use super::meta::{Meta, META};
+use super::reserve::Reserve;
+use super::space::{LogSize, Space, DISK_FULL};
+use super::stamp::Stamp;
 use super::states::States;
 use super::transfers::Transfer;
 use super::{Event, Node};
@@ -61,6 +66,10 @@ pub(crate) struct Keeper {
     pub(super) meta: Meta,
     pub(super) states: States,
     pub(super) allowances: Allowances,
+    pub(super) space: Space,
+    /// Until it is renewed, after the first write to the WAL.
+    pub(super) stamp: Option<Stamp>,
+    pub(super) checkpoints: Checkpoints,
     /// Streams that are gone, whose files are not, and who waits for that.
     pub(super) removed: Vec<(u32, u64)>,
     /// Groups that are to have other members, until their log has it: the order and the nodes.
@@ -69,6 +78,8 @@ pub(crate) struct Keeper {
     pub(super) transfers: BTreeMap<u32, Transfer>,
     /// Streams that have to come again from other nodes.
     pub(super) damaged: BTreeSet<u32>,
+    /// Diverged streams whose files could not be set aside yet.
+    pub(super) diverged: BTreeSet<u32>,
     pub(super) comparing: Comparing,
     /// When `keep_up` tries again what had to wait.
     pub(super) upkeep_ns: u64,
@@ -86,7 +97,11 @@ pub(crate) struct Keeper {
     due: BinaryHeap<Reverse<(i64, u32)>>,
     pub(super) effects: Effects,
     pub(super) now_ns: i64,
+    /// The wall clock less the monotonic one.
+    clock_offset_ns: i64,
     stopping: bool,
+    /// An entry of an unknown format was met: the thread ends and writes nothing more.
+    pub(super) is_halted: bool,
 }
 
 /// The wall clock in nanoseconds.
@@ -106,11 +121,25 @@ impl Keeper {
         outbox: Arc<Outbox>,
         node: &Node,
     ) -> std::io::Result<Self> {
-        let files = LogFolder::open(&node.directory.join("log"), node.keys.clone())?;
+        let folders = Folders::new(&node.directory, node.keys.clone());
+        folders.check_versions()?;
+        let mut files = LogFolder::open(&node.directory.join("log"), node.keys.clone())?;
+        let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
+        let log = LogSize::of(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
         let seed = natsfleet_core::hash::Rng::new(wall_ns() as u64).next_u64();
-        let settings = Settings { late_ns: node.sync_interval.as_nanos() as u64, ..Settings::new(node.number, seed) };
+        let settings = Settings {
+            late_ns: node.sync_interval.as_nanos() as u64,
+            segment_bytes: log.segment_bytes,
+            ..Settings::new(node.number, seed)
+        };
         let opened = Groups::open(files, settings, 0);
-        let (groups, found) = opened.map_err(|fault| std::io::Error::other(fault.to_string()))?;
+        let (mut groups, found) = opened.map_err(|fault| std::io::Error::other(fault.to_string()))?;
+        let stamp = Stamp::of(&node.directory);
+        if stamp.is_copied() && groups.is_shared() {
+            groups.renew_identity(0);
+            outbox
+                .put([Event::Found("the store is a copy; its replicas rejoin their groups under new peer ids".into())]);
+        }
         Ok(Self {
             exchange,
             forwarding,
@@ -127,15 +156,19 @@ impl Keeper {
             start: Instant::now(),
             system_account: node.system_account,
             raft_prefix: node.raft_prefix.clone(),
-            folders: Folders::new(&node.directory, node.keys.clone()),
+            folders,
             streams: HashMap::new(),
             meta: Meta::default(),
             states: States::default(),
             allowances: Allowances::default(),
+            space: Space::new(log),
+            stamp: Some(stamp),
+            checkpoints: Checkpoints::new(&node.directory),
             removed: Vec::new(),
             moving: BTreeMap::new(),
             transfers: BTreeMap::new(),
             damaged: BTreeSet::new(),
+            diverged: BTreeSet::new(),
             comparing: Comparing::default(),
             upkeep_ns: 0,
             touched: BTreeSet::new(),
@@ -146,7 +179,9 @@ impl Keeper {
             due: BinaryHeap::new(),
             effects: Effects::default(),
             now_ns: wall_ns(),
+            clock_offset_ns: wall_ns(),
             stopping: false,
+            is_halted: false,
         })
     }
 
@@ -176,6 +211,9 @@ impl Keeper {
         while !self.stopping {
             let timeout = self.timeout();
             self.work(timeout);
+            if self.is_halted {
+                return;
+            }
         }
         self.close();
     }
@@ -183,7 +221,7 @@ impl Keeper {
     /// One round of the loop, which waits at most so long for something to do.
     pub(super) fn work(&mut self, timeout: Option<Duration>) {
         let inbox = self.exchange.take(timeout);
-        self.now_ns = wall_ns();
+        self.read_clock();
         self.stopping = inbox.stop;
         if inbox.was_overloaded() {
             // Publishers can fill the next batch while this one is written.
@@ -202,6 +240,25 @@ impl Keeper {
         self.commit();
         self.deliver();
         self.hand_out();
+    }
+
+    /// Consumers' timers run on the wall clock. When that is stepped they start again, as under a new leader.
+    fn read_clock(&mut self) {
+        self.now_ns = wall_ns();
+        let offset_ns = self.now_ns - self.elapsed_ns() as i64;
+        let step_ns = offset_ns - std::mem::replace(&mut self.clock_offset_ns, offset_ns);
+        if step_ns.abs() <= CLOCK_STEP_NS {
+            return;
+        }
+        self.outbox.put([Event::Found(format!("the system clock was stepped by {} s", step_ns / 1_000_000_000))]);
+        let led: Vec<u32> = self.streams.iter().filter(|(_, hosted)| hosted.leads).map(|(group, _)| *group).collect();
+        for group in led {
+            if let Some(hosted) = self.streams.get_mut(&group) {
+                hosted.stream.lead(false, self.now_ns, &mut self.effects);
+                hosted.stream.lead(true, self.now_ns, &mut self.effects);
+            }
+            self.settle(group);
+        }
     }
 
     /// How long there is nothing to do unless something arrives.
@@ -243,6 +300,8 @@ impl Keeper {
                         }
                     }
                 }
+                // The source sees the gap and asks for these messages again.
+                Some(What::Copy) if self.refusal(group, run.len() as u64).is_some_and(|no| no.err_code == 10_077) => {}
                 Some(what) => {
                     let Some(hosted) = self.streams.get_mut(&group) else { continue };
                     for record in intake::records(run) {
@@ -283,18 +342,22 @@ impl Keeper {
     }
 
     /// Why a stream takes no messages at the moment.
-    fn refusal(&self, group: u32, bytes: u64) -> Option<Refusal> {
+    pub(super) fn refusal(&mut self, group: u32, bytes: u64) -> Option<Refusal> {
         let hosted = self.streams.get(&group).filter(|hosted| hosted.leads)?;
         // What is left of the log is for what makes room, and for acknowledgements.
         let scarce = self.groups.scarce().filter(|_| hosted.unlogged.is_none()).map(ToString::to_string);
-        if let Some(fault) = hosted.stream.trouble().map(ToString::to_string).or(scarce) {
-            return Some(Refusal::new(503, 10_077, fault));
+        let fault = hosted.stream.trouble().map(ToString::to_string).or(scarce);
+        let refusal = self.allowances.refuse(hosted.stream.setup().account, hosted.stream.config().storage, bytes);
+        if refusal.is_some() || hosted.unlogged.is_some() {
+            return refusal;
         }
-        let storage = hosted.stream.config().storage;
-        self.allowances.refuse(hosted.stream.setup().account, storage, bytes, || {
-            let alike = self.streams.values().filter(|other| other.stream.config().storage == storage);
-            alike.map(|other| (other.stream.setup().account, other.stream.bytes())).collect()
-        })
+        let (has_room, lacks_quorum) = (self.admit(bytes), self.groups.lacks_room(group, self.elapsed_ns()));
+        if !has_room && !lacks_quorum && !self.transfers.contains_key(&group) {
+            self.transfer(group, 0);
+        }
+        fault
+            .or_else(|| (!has_room || lacks_quorum).then(|| DISK_FULL.into()))
+            .map(|why| Refusal::new(503, 10_077, why))
     }
 
     fn refuse(&mut self, group: u32, run: &[u8], refusal: &Refusal) {
@@ -312,6 +375,8 @@ impl Keeper {
                 hosted.entry.get_or_insert_with(|| Entry::new(self.now_ns)).records(&self.effects.propose);
                 self.waiting.insert(group);
             }
+            let (account, storage) = (hosted.stream.setup().account, hosted.stream.config().storage);
+            self.allowances.count(group, Some(Share { account, storage, bytes: hosted.stream.bytes() }));
             let due = hosted.stream.next_due_ns();
             if due != hosted.due {
                 hosted.due = due;
@@ -386,8 +451,7 @@ impl Keeper {
         let logged = self.streams.iter().filter(|(_, hosted)| hosted.unlogged.is_none());
         let groups: Vec<u32> = logged.map(|(group, _)| *group).collect();
         for group in groups {
-            self.write_down(group);
-            self.write_down(group);
+            self.write_down_fully(group);
         }
         self.commit();
         self.groups.close(self.elapsed_ns());

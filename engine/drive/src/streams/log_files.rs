@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use natsfleet_streams::wal::{FileFault, LogFiles};
 
 use super::encryption::{Content, Keys};
+use super::reserve::Reserve;
 
 const FOLDER_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
@@ -43,6 +44,10 @@ pub struct LogFolder {
     keys: Keys,
     open: BTreeMap<u64, Segment>,
     spares: Vec<(PathBuf, u64)>,
+    /// Whether removed segments become spares. Not while their content has to disappear.
+    recycles: bool,
+    /// Space for when the disk is full.
+    pub(super) reserve: Option<Reserve>,
 }
 
 fn fault(error: &io::Error) -> FileFault {
@@ -53,7 +58,7 @@ fn fault(error: &io::Error) -> FileFault {
 }
 
 /// Gives the file blocks for its whole length, so that later writes do not fail for want of space.
-fn reserve(file: &File, bytes: u64) -> io::Result<()> {
+pub(super) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let length = libc::off_t::try_from(bytes).map_err(io::Error::other)?;
     // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
     match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, length) } {
@@ -83,11 +88,36 @@ impl LogFolder {
             }
             spares.push((entry.path(), entry.metadata()?.len()));
         }
-        Ok(Self { folder: folder.to_owned(), names, keys, open: BTreeMap::new(), spares })
+        Ok(Self {
+            folder: folder.to_owned(),
+            names,
+            keys,
+            open: BTreeMap::new(),
+            spares,
+            recycles: true,
+            reserve: None,
+        })
+    }
+
+    /// Starts or stops using segments again. Stopping removes the spares.
+    pub(super) fn recycle(&mut self, recycles: bool) {
+        self.recycles = recycles;
+        if !recycles {
+            self.remove_spares();
+        }
+    }
+
+    fn remove_spares(&mut self) {
+        self.spares.drain(..).for_each(|(spare, _)| drop(fs::remove_file(spare)));
+    }
+
+    /// The space that segments and spares take.
+    pub(super) fn bytes(&self) -> u64 {
+        self.open.values().map(|segment| segment.bytes).chain(self.spares.iter().map(|(_, bytes)| *bytes)).sum()
     }
 
     fn path(&self, segment: u64) -> PathBuf {
-        self.folder.join(format!("{segment:016}.log"))
+        segment_path(&self.folder, segment)
     }
 
     fn make(&mut self, segment: u64, bytes: u64) -> io::Result<()> {
@@ -96,12 +126,14 @@ impl LogFolder {
         let reserved = bytes + self.keys.head_bytes();
         let used = self.spares.iter().position(|(_, length)| *length == reserved).map(|at| self.spares.swap_remove(at));
         let filled = if used.is_some() { bytes } else { 0 };
-        if let Some((spare, _)) = used {
-            fs::rename(spare, &path)?;
+        match used {
+            Some((spare, _)) => fs::rename(spare, &path)?,
+            // They have a size that is no longer in use.
+            None => self.remove_spares(),
         }
         let file = options.open(&path)?;
         if filled == 0 {
-            if let Err(error) = reserve(&file, reserved).and_then(|()| file.sync_all()) {
+            if let Err(error) = allocate(&file, reserved).and_then(|()| file.sync_all()) {
                 // What has no room for all of it is of no use later either.
                 let _gone = fs::remove_file(&path);
                 return Err(error);
@@ -130,7 +162,7 @@ impl LogFolder {
         let (bytes, is_readable) = (known.bytes, !known.content.is_encrypted());
         self.open.remove(&segment);
         let path = self.path(segment);
-        if self.spares.len() >= SPARES_MAX || self.keys.are_there() && is_readable {
+        if !self.recycles || self.spares.len() >= SPARES_MAX || self.keys.are_there() && is_readable {
             return fs::remove_file(path);
         }
         let spare = path.with_extension("spare");
@@ -172,6 +204,10 @@ impl LogFiles for LogFolder {
         self.make(segment, bytes).map_err(|error| fault(&error))
     }
 
+    fn release_reserve(&mut self, bytes: u64) -> bool {
+        self.reserve.as_mut().map(|reserve| reserve.release(bytes)).is_some()
+    }
+
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileFault> {
         self.segment(segment).and_then(|known| known.write(offset, bytes)).map_err(|error| fault(&error))
     }
@@ -203,13 +239,21 @@ impl LogFiles for LogFolder {
     }
 
     fn list(&mut self) -> Result<Vec<u64>, FileFault> {
-        let mut numbers = Vec::new();
-        for entry in fs::read_dir(&self.folder).map_err(|error| fault(&error))? {
-            let name = entry.map_err(|error| fault(&error))?.file_name();
-            numbers.extend(name.to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()));
-        }
-        Ok(numbers)
+        segments_in(&self.folder)
     }
+}
+
+pub(super) fn segment_path(folder: &Path, segment: u64) -> PathBuf {
+    folder.join(format!("{segment:016}.log"))
+}
+
+pub(super) fn segments_in(folder: &Path) -> Result<Vec<u64>, FileFault> {
+    let mut numbers = Vec::new();
+    for entry in fs::read_dir(folder).map_err(|error| fault(&error))? {
+        let name = entry.map_err(|error| fault(&error))?.file_name();
+        numbers.extend(name.to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()));
+    }
+    Ok(numbers)
 }
 
 #[cfg(test)]

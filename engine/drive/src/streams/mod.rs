@@ -2,6 +2,7 @@
 
 mod allowances;
 mod block_files;
+mod checkpoints;
 mod comparing;
 pub mod encryption;
 mod events;
@@ -11,8 +12,14 @@ mod hosted;
 mod keeper;
 pub mod log_files;
 mod meta;
+pub mod offline;
+mod open_files;
+mod operations;
 mod orders;
 mod port;
+mod reserve;
+mod space;
+mod stamp;
 mod states;
 #[cfg(test)]
 mod tests;
@@ -155,6 +162,11 @@ impl Streams {
     /// Has another node lead a group; 0 for the one that is most up to date.
     pub fn transfer(&self, group: u32, node: u32) {
         self.exchange.tell(Box::new(move |keeper| keeper.transfer(group, node)));
+    }
+
+    /// Carries out an operation about health or recovery, given as JSON.
+    pub fn operate(&self, text: String, ticket: u64) {
+        self.exchange.tell(Box::new(move |keeper| keeper.operate(&text, ticket)));
     }
 
     /// Asks how a group looks from here.

@@ -41,12 +41,17 @@ impl Keeper {
     pub(super) fn archive(&mut self, group: u32, (from, to): (u64, u64), bytes: usize, ticket: u64) {
         let Some(hosted) = self.streams.get_mut(&group) else { return self.answer_unknown(ticket) };
         let mut data = Vec::with_capacity(bytes);
-        let next = hosted.stream.archive(from, to, bytes, &mut data);
-        self.outbox.put([Event::Piece { ticket, next, data }]);
+        match hosted.stream.archive(from, to, bytes, &mut data) {
+            Ok(next) => self.outbox.put([Event::Piece { ticket, next, data }]),
+            Err(refusal) => self.answer(ticket, Err(refusal)),
+        }
     }
 
     /// Takes messages of a backup; the answer says how many bytes of it.
     pub(super) fn restore(&mut self, group: u32, entries: &[u8], ticket: u64) {
+        if let Some(refusal) = self.refusal(group, entries.len() as u64).filter(|no| no.err_code == 10_077) {
+            return self.answer(ticket, Err(refusal));
+        }
         let Some(hosted) = self.streams.get_mut(&group) else { return self.answer_unknown(ticket) };
         if !hosted.leads {
             return self.answer(ticket, Err(unavailable()));
@@ -60,6 +65,9 @@ impl Keeper {
     pub(super) fn view(&mut self, group: u32, question: &str, ticket: u64) {
         let Some(hosted) = self.streams.get_mut(&group) else { return self.answer_unknown(ticket) };
         let result = hosted.stream.view(question, self.now_ns);
+        if hosted.stream.is_damaged() {
+            self.settle(group);
+        }
         self.answer(ticket, result);
     }
 
@@ -85,9 +93,13 @@ impl Keeper {
 
     /// When `keep_up` has something to do.
     pub(super) fn upkeep_due_ns(&self) -> Option<u64> {
-        let waits = !self.moving.is_empty() || !self.damaged.is_empty();
+        let waits = !self.moving.is_empty() || !self.damaged.is_empty() || !self.diverged.is_empty();
         let due = waits.then_some(self.upkeep_ns).into_iter().chain(self.states_due_ns());
-        due.chain(self.comparing.due_ns()).chain(self.transfer_due_ns()).min()
+        due.chain(self.comparing.due_ns())
+            .chain(self.transfer_due_ns())
+            .chain(self.space.due_ns())
+            .chain(self.checkpoints.due_ns())
+            .min()
     }
 
     /// Goes on with what had to wait.
@@ -97,10 +109,12 @@ impl Keeper {
             self.upkeep_ns = now_ns + RETRY_NS;
             self.change_all();
             self.ask_for_rebuilding();
+            self.rebuild_diverged();
         }
         self.hand_over(now_ns);
         self.give_states();
         self.ask_for_hashes();
+        self.run_checkpoints();
     }
 
     /// Has a majority say that this node still leads a group; the answer comes with a later turn.
@@ -130,6 +144,7 @@ impl Keeper {
         let others = view.others.iter().map(|other| {
             json!({
                 "node": other.peer.node, "lag": other.lag, "silent_ns": other.silent_ns, "alive": other.alive,
+                "current": other.current,
             })
         });
         let answer = json!({
@@ -141,6 +156,7 @@ impl Keeper {
             "last": view.last,
             "last_term": view.last_term,
             "vote": view.vote,
+            "is_wanted": view.is_wanted,
             "voters": view.voters.iter().map(|peer| peer.node).collect::<Vec<_>>(),
             "others": others.collect::<Vec<_>>(),
         });

@@ -83,6 +83,7 @@ impl Keeper {
                     Ok(()) => self.groups.took_chunk(group, number, now_ns),
                     Err(text) => {
                         self.states.taken.remove(&group);
+                        self.folders.abandon(group);
                         let text = format!("a state of group {group} that came could not be taken: {text}");
                         self.outbox.put([Event::Found(text)]);
                         self.groups.refuse_state(group, now_ns);
@@ -169,6 +170,9 @@ impl Keeper {
     }
 
     fn store_piece(&mut self, group: u32, number: u32, piece: &[u8]) -> Result<(), String> {
+        if !self.has_room_for_snapshot() {
+            return Err(super::space::DISK_FULL.into());
+        }
         if number == 0 {
             let files = self.folders.begin(group).map_err(|error| error.to_string())?;
             self.states.taken.insert(group, files);
@@ -195,6 +199,8 @@ impl Keeper {
         match opened {
             Ok(stream) => {
                 (hosted.stream, hosted.entry, hosted.logged_bytes) = (stream, None, 0);
+                hosted.is_damaged = false;
+                self.settle(group);
                 self.folders.keep(group).map_err(|error| error.to_string())
             }
             Err(damage) => {

@@ -327,7 +327,8 @@ fn damaged_files_are_set_aside_and_come_again() {
     cluster.open(damaged, &home, CONFIG);
     cluster.until("the state to come", |cluster| cluster.messages(damaged) == 10);
     assert!(cluster.home(damaged).join("quarantine").join(format!("{GROUP}-1")).join("state.0").exists());
-    assert!(cluster.found().iter().any(|text| text.contains("damaged")), "{:?}", cluster.found());
+    let is_reported = |event: &Event| matches!(event, Event::Incident { text, .. } if text.contains("quarantined"));
+    assert!(cluster.member(damaged).events.iter().any(is_reported));
 }
 
 #[test]
@@ -345,7 +346,6 @@ fn a_member_that_differs_comes_again_from_the_others() {
     stream.apply(stream.applied(), &entry.into_bytes(), &mut Effects::default());
     (0..300).for_each(|_| cluster.publish(1, b"more"));
     cluster.until("one more than there should be", |cluster| cluster.messages(other) == 302);
-    cluster.keeper(leader).comparing.due_ns = 0;
     cluster.publish(1, b"last");
     cluster.until("the same everywhere", |cluster| cluster.hash(other) == cluster.hash(leader));
     assert_eq!(cluster.messages(other), 302);

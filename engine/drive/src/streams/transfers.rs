@@ -41,7 +41,7 @@ impl Keeper {
         let View { voters, others, .. } = self.groups.view(group, now_ns)?;
         let able = others.iter().filter(|other| other.alive && voters.contains(&other.peer));
         let wanted = able.filter(|other| node == 0 || other.peer.node == node);
-        wanted.min_by_key(|other| other.lag).map(|other| other.peer)
+        wanted.min_by_key(|other| (other.is_full, other.lag)).map(|other| other.peer)
     }
 
     /// When `hand_over` has something to do.

@@ -3,32 +3,31 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use natsfleet_streams::entry;
 use natsfleet_streams::groups::{Committed, Notice, Refused, Role, Turn};
 use natsfleet_streams::stream::{Address, Refusal};
+use serde_json::json;
 
 use super::keeper::Keeper;
 use super::meta::META;
 use super::Event;
 
-/// What a stream may add to the log before it is written down as a whole, at least; otherwise a multiple of what that takes.
-const CHECKPOINT_BYTES_MIN: u64 = 32 << 20;
-const CHECKPOINT_MULTIPLE: u64 = 4;
 /// With more than this uncommitted, a stream's further entries are queued and its publishers throttled.
 const UNCOMMITTED_BYTES_MAX: usize = 24 << 20;
 /// A packet up to this size says no more than that a node is there, or what it has: it is sent however much waits.
 const SMALL_PACKET_BYTES: usize = 4 << 10;
 
-/// What the log has to say to people.
-fn told(notice: &Notice) -> Event {
-    Event::Found(match notice {
-        Notice::Refusing(fault) => return Event::Failed(fault.to_string()),
-        Notice::Resumed => return Event::Failed(String::new()),
+/// The text of a notice about damage.
+pub(super) fn finding(notice: &Notice) -> Option<String> {
+    Some(match notice {
         Notice::Damaged { segment, from, to } => format!("segment {segment} of the log is damaged from {from} to {to}"),
         Notice::Cut { segment, from } => {
-            format!("segment {segment} of the log ends unfinished at {from}: nobody relied on that")
+            format!("segment {segment} of the log ends with an unacknowledged partial write at {from}")
         }
         Notice::Lost { group, first, last } => format!("entries {first} to {last} of group {group} are lost"),
         Notice::Fenced { group } => format!("group {group} is damaged here and comes again from other nodes"),
+        Notice::Quarantined { segment } => format!("segment {segment} of the log cannot be read"),
+        _ => return None,
     })
 }
 
@@ -128,7 +127,13 @@ impl Keeper {
         self.send(&mut turn);
         self.hand_out();
         self.discard();
+        if let Some(stamp) = self.stamp.take_if(|_| self.groups.fault().is_none()) {
+            // If this fails the old stamp stays, which at worst costs another rejoin.
+            let _renewed = stamp.renew();
+        }
+        let applied: usize = turn.committed.iter().map(|entry| entry.data.len()).sum();
         self.follow(&mut turn);
+        self.watch_space(applied as u64);
         self.turn = turn;
     }
 
@@ -151,7 +156,12 @@ impl Keeper {
                 self.outbox.put([Event::Meta { index, data: data.to_vec() }]);
                 continue;
             }
+            if !entry::is_known(&data) {
+                self.is_halted = true;
+                return self.report(group, &json!({"what": "unknown_format", "index": index}));
+            }
             self.apply(group, index, &data);
+            self.note_applied(group, data.len());
             self.write_down_if_due(group, data.len());
             if let Some(data) = Arc::into_inner(data) {
                 self.leave_room(data);
@@ -163,14 +173,29 @@ impl Keeper {
         for (_, ticket, index) in turn.reads.drain(..) {
             self.answer(ticket, index.map(|_| "{}".into()).ok_or_else(unavailable));
         }
-        for group in turn.behind.drain(..) {
-            self.write_down(group);
-        }
+        self.checkpoints.queued.extend(turn.behind.drain(..));
         self.outbox.put(turn.members.drain(..).map(|through| {
             let nodes = through.voters.iter().map(|peer| peer.node).collect();
             Event::Members { group: through.group, order: through.order, nodes }
         }));
-        self.outbox.put(turn.notices.drain(..).map(|notice| told(&notice)));
+        turn.notices.drain(..).for_each(|notice| self.take_notice(&notice));
+    }
+
+    fn take_notice(&mut self, notice: &Notice) {
+        match *notice {
+            Notice::Refusing(_) | Notice::Resumed => self.report_failure(),
+            Notice::Recovered { group, last } => self.report(group, &json!({"what": "recovered", "last": last})),
+            Notice::Diverged { group: META } => self.report(META, &json!({"what": "diverged"})),
+            Notice::Diverged { group } => {
+                self.diverged.insert(group);
+                self.rebuild_diverged();
+            }
+            Notice::Restarted { .. } => self.compare_all(),
+            Notice::Quarantined { .. } => {
+                self.report(META, &json!({"what": "quarantined", "reason": finding(notice), "path": "log/quarantine"}));
+            }
+            _ => self.outbox.put(finding(notice).map(Event::Found)),
+        }
     }
 
     /// Sends packets to their nodes, as messages. What is lost comes again.
@@ -204,6 +229,7 @@ impl Keeper {
                 self.refuse_orders(orders);
             }
             self.settle(group);
+            self.compare_from_start(group);
         }
         let leader = self.leader(Some(role));
         self.outbox.put([Event::Role { group, role, leader, term: self.groups.term(group) }]);
@@ -222,34 +248,6 @@ impl Keeper {
         if let Some(hosted) = self.streams.get_mut(&group).filter(|hosted| hosted.stream.applied() < index) {
             hosted.stream.apply(index, data, &mut self.effects);
             self.settle(group);
-        }
-    }
-
-    fn write_down_if_due(&mut self, group: u32, bytes: usize) {
-        let Some(hosted) = self.streams.get_mut(&group) else { return };
-        hosted.logged_bytes += bytes as u64;
-        self.comparing.note();
-        let worth_it = CHECKPOINT_BYTES_MIN.max(hosted.stream.checkpoint_bytes() * CHECKPOINT_MULTIPLE);
-        if hosted.logged_bytes >= worth_it {
-            self.write_down(group);
-        }
-    }
-
-    /// Has a stream put everything on disk itself, so that the log need not keep it.
-    pub(super) fn write_down(&mut self, group: u32) {
-        let Some(hosted) = self.streams.get_mut(&group) else { return };
-        hosted.logged_bytes = 0;
-        match hosted.stream.checkpoint() {
-            Ok(index) => {
-                hosted.unwritten = false;
-                self.groups.applied(group, index, self.elapsed_ns());
-            }
-            Err(_) if hosted.unwritten => {}
-            Err(fault) => {
-                hosted.unwritten = true;
-                let name = &hosted.stream.setup().name;
-                self.outbox.put([Event::Found(format!("stream {name:?} could not be written down: {fault}"))]);
-            }
         }
     }
 }

@@ -119,7 +119,7 @@ impl Kept {
     /// Everything that it holds, as bytes; None when some of it cannot be read.
     pub fn content(&mut self) -> Option<Vec<u8>> {
         let (stream, mut content) = (self.stream.as_mut()?, Vec::new());
-        stream.archive(0, u64::MAX, usize::MAX, &mut content);
+        stream.archive(0, u64::MAX, usize::MAX, &mut content).ok()?;
         (!stream.is_damaged()).then_some(content)
     }
 

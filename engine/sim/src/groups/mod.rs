@@ -3,7 +3,7 @@
 //! ```text
 //! world ── what happens, and when              node ── a node: groups, streams as naive machines
 //! network, disk, blocks ── what may go wrong   kept ── real streams with their files beside them
-//! truth ── what must be so all the same
+//! truth ── what must be so all the same        operator ── lost disks, old copies, removed peers, rescues
 //! ```
 
 mod blocks;
@@ -11,7 +11,9 @@ mod disk;
 mod kept;
 mod network;
 mod node;
+mod operator;
 mod truth;
 mod world;
 
+pub use operator::simulate_operator;
 pub use world::{simulate, Failure, Outcome, Size};

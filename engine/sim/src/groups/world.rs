@@ -63,6 +63,12 @@ pub struct Outcome {
     pub leader_ms: u64,
     /// Entries that were looked for on the disks of a majority when clients were told of them.
     pub proven: usize,
+    /// Groups that resumed after a lost quorum.
+    pub recoveries: usize,
+    /// Operator actions after which acknowledged entries were gone.
+    pub lost_tails: usize,
+    /// Replicas that were quarantined for a diverged history.
+    pub diverged: usize,
 }
 
 impl Outcome {
@@ -78,6 +84,9 @@ impl Outcome {
         self.moves += other.moves;
         self.leader_ms = self.leader_ms.max(other.leader_ms);
         self.proven += other.proven;
+        self.recoveries += other.recoveries;
+        self.lost_tails += other.lost_tails;
+        self.diverged += other.diverged;
     }
 }
 
@@ -323,6 +332,10 @@ impl World {
                 if let Some(notice) = self.nodes[at].notices.iter().find(wrong) {
                     return Err(format!("node {}: {notice:?}", at + 1));
                 }
+            }
+            let is_recovery = |notice: &&Notice| matches!(notice, Notice::Recovered { .. } | Notice::Diverged { .. });
+            if let Some(notice) = self.nodes[at].notices.iter().find(is_recovery) {
+                return Err(format!("node {}: {notice:?}, though no quorum was lost", at + 1));
             }
             self.nodes[at].notices.clear();
             packets.into_iter().for_each(|packet| self.network.send(packet, now_ns, &mut self.chance));

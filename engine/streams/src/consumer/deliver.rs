@@ -22,6 +22,9 @@ enum Next {
     End,
 }
 
+/// How long a consumer waits after the system refused to read a message.
+const READ_RETRY_NS: i64 = 250_000_000;
+
 impl Consumer {
     /// Delivers what somebody waits for; true when there may be more.
     pub(crate) fn deliver<B: Blocks>(&mut self, tools: &mut Tools<'_, B>) -> bool {
@@ -225,8 +228,8 @@ impl Consumer {
         Some(reply + digits(message.time_ns.unsigned_abs()) + message.subject.len() + message.headers.len() + payload)
     }
 
-    /// Sends a message to `to`, which is request, subject and pin; gives its size, or None when it cannot be read: then it
-    /// is passed over.
+    /// Sends a message to `to`, which is request, subject and pin; gives its size, or None when it cannot be read: a damaged
+    /// one is passed over.
     #[inline]
     fn send<B: Blocks>(
         &mut self,
@@ -237,7 +240,10 @@ impl Consumer {
     ) -> Option<usize> {
         let behind = self.behind(tools.store).saturating_sub(u64::from(!again));
         let Some(message) = tools.store.message(seq) else {
-            self.pass_over(seq, again);
+            match tools.store.take_unavailable() {
+                Some(_) => self.work.wake_ns = tools.now_ns + READ_RETRY_NS,
+                None => self.pass_over(seq, again),
+            }
             return None;
         };
         if again {

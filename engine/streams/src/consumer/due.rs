@@ -36,9 +36,10 @@ impl Consumer {
         .fold(NEVER, i64::min)
     }
 
-    /// When it has been left alone for too long.
+    /// When it has been left alone for too long. A message within its `ack_wait` counts as activity.
     fn idle_due_ns(&self) -> i64 {
-        let in_use = self.work.push.bound || !self.work.waiting.list.is_empty();
+        let is_working = self.work.ack_due_ns != NEVER && self.position.pending.waiting() > 0;
+        let in_use = is_working || self.work.push.bound || !self.work.waiting.list.is_empty();
         match self.config.inactive_threshold {
             threshold if threshold > 0 && !in_use => self.work.active_ns.saturating_add(threshold),
             _ => NEVER,
@@ -94,6 +95,7 @@ impl Consumer {
         let late: Vec<u64> =
             self.position.pending.iter().filter(|open| overdue(open.due_ns)).map(|open| open.seq).collect();
         for seq in late {
+            self.work.active_ns = tools.now_ns;
             self.requeue(seq, tools.out);
         }
         self.work.ack_due_ns = self.position.pending.iter().map(|open| open.due_ns).min().unwrap_or(NEVER);

@@ -193,12 +193,12 @@ impl Consumer {
         &self.filter
     }
 
-    /// Would the stream have to keep a message that the filter wants for this consumer?
-    pub(crate) fn holds(&self, seq: u64) -> bool {
-        self.position.holds(seq)
+    /// The first message that it may still need.
+    pub(crate) fn first_needed(&self) -> u64 {
+        self.position.spent.first().map_or(u64::MAX, |seq| *seq).min(self.floor() + 1)
     }
 
-    /// The first message that it may still need.
+    /// Its acknowledgement floor in the stream.
     pub(crate) fn floor(&self) -> u64 {
         self.position.floor.stream
     }

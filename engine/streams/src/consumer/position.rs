@@ -101,16 +101,20 @@ impl Position {
 
     /// Does the consumer still need a message that its filter wants? The same answer on every replica.
     pub(super) fn holds(&self, seq: u64) -> bool {
-        if seq <= self.picked_to && self.picked.binary_search(&seq).is_err() {
-            return false;
+        match seq > self.agreed.stream {
+            true => seq > self.picked_to || self.picked.binary_search(&seq).is_ok(),
+            false => self.is_unacknowledged(seq),
         }
-        match self.policy {
-            AckPolicy::None => seq > self.agreed.stream,
-            AckPolicy::All | AckPolicy::FlowControl => seq > self.floor.stream,
-            AckPolicy::Explicit => {
-                seq > self.agreed.stream || (seq > self.floor.stream && self.pending.get(seq).is_some())
-            }
-        }
+    }
+
+    /// Whether the log has a delivery of this message and no acknowledgement.
+    pub(super) fn is_unacknowledged(&self, seq: u64) -> bool {
+        self.pending.get(seq).is_some_and(Open::is_known) || self.spent.contains(&seq)
+    }
+
+    /// All such messages.
+    pub(super) fn unacknowledged(&self) -> impl Iterator<Item = u64> + '_ {
+        self.pending.iter().filter(|open| open.is_known()).map(|open| open.seq).chain(self.spent.iter().copied())
     }
 
     /// Notes a delivery by the leader; gives its sequence in the consumer and how often the message was delivered.
@@ -190,16 +194,18 @@ impl Position {
                 }
             }
             AckPolicy::All | AckPolicy::FlowControl => {
-                if seq <= self.floor.stream || seq > self.agreed.stream {
+                if seq > self.agreed.stream {
                     return;
                 }
-                let before = self.floor.stream;
-                self.floor = Pair { consumer: consumer_seq.max(self.floor.consumer), stream: seq };
+                if seq > self.floor.stream {
+                    self.floor = Pair { consumer: consumer_seq.max(self.floor.consumer), stream: seq };
+                }
                 while let Some(open) = self.pending.first().copied().filter(|open| open.seq <= seq) {
                     self.pending.remove(open.seq);
+                    released(open.seq);
                 }
-                self.spent = self.spent.split_off(&(seq + 1));
-                (before + 1..=seq).for_each(released);
+                let later = self.spent.split_off(&(seq + 1));
+                std::mem::replace(&mut self.spent, later).into_iter().for_each(released);
             }
         }
     }
@@ -216,9 +222,6 @@ impl Position {
                 };
             }
             Some(_) => {}
-        }
-        while self.spent.first().is_some_and(|&first| first <= self.floor.stream) {
-            self.spent.pop_first();
         }
     }
 
@@ -258,7 +261,7 @@ impl Position {
 
     /// How many messages were delivered more than once and are not acknowledged.
     pub(super) fn redelivered(&self) -> usize {
-        self.pending.iter().filter(|open| open.attempts > 1).count() + self.spent.len()
+        self.pending.iter().filter(|open| open.attempts > 1).count() + self.spent.range(self.floor.stream + 1..).count()
     }
 
     /// Writes what the log knows.

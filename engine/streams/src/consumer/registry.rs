@@ -1,15 +1,15 @@
 //! The consumers of a stream: by number, by name, by what they want, by when they want it.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 
 use natsfleet_core::fib::Patterns;
 use natsfleet_core::hash::{seeded, Seeded};
 
 use super::request::NEVER;
 use super::{Consumer, Tools};
-use crate::entry::Reader;
-use crate::store::Blocks;
+use crate::entry::{push_string, Reader};
+use crate::store::{Blocks, Store};
 use crate::stream::{Effects, Setup};
 
 /// See the module's description.
@@ -24,6 +24,8 @@ pub(crate) struct Consumers {
     patterns: Patterns,
     lists: Vec<Vec<u32>>,
     free_lists: Vec<u32>,
+    /// Those whose filter has changed: they may wait for acknowledgements of messages that it no longer matches.
+    refiltered: BTreeSet<u32>,
     /// Those that may have something to deliver.
     ready: Vec<u32>,
     /// Who is to be looked at when; entries may be out of date.
@@ -41,6 +43,7 @@ impl Consumers {
             patterns: Patterns::new(seeded(seed)),
             lists: Vec::new(),
             free_lists: Vec::new(),
+            refiltered: BTreeSet::new(),
             ready: Vec::new(),
             agenda: BinaryHeap::new(),
             found: Vec::new(),
@@ -90,6 +93,7 @@ impl Consumers {
     pub(crate) fn remove(&mut self, name: &str) -> Option<Box<Consumer>> {
         let number = self.names.remove(name)?;
         self.delist(number);
+        self.refiltered.remove(&number);
         self.list.remove(&number)
     }
 
@@ -97,7 +101,11 @@ impl Consumers {
     pub(crate) fn change(&mut self, number: u32, change: impl FnOnce(&mut Consumer)) {
         self.delist(number);
         if let Some(consumer) = self.get_mut(number) {
+            let before = consumer.config.clone();
             change(consumer);
+            if consumer.config.filters() != before.filters() {
+                self.refiltered.insert(number);
+            }
         }
         self.enlist(number);
         self.wake(number);
@@ -138,7 +146,7 @@ impl Consumers {
 
     /// Calls `visit` for every consumer that wants messages of this subject.
     #[inline]
-    pub(crate) fn interested(&mut self, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
+    fn interested(&mut self, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
         if self.list.is_empty() {
             return;
         }
@@ -152,6 +160,44 @@ impl Consumers {
             }
         }
         self.found = found;
+    }
+
+    /// Calls `visit` for every consumer that wants this message's subject, or has delivered the message under an earlier filter.
+    pub(crate) fn concerned(&mut self, seq: u64, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
+        self.interested(subject, &mut visit);
+        for number in &self.refiltered {
+            let Some(consumer) = self.list.get_mut(number) else { continue };
+            if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
+                visit(consumer);
+            }
+        }
+    }
+
+    /// Whether any consumer needs the message. The same on every replica.
+    pub(crate) fn need(&mut self, seq: u64, subject: &[u8]) -> bool {
+        let mut is_needed = false;
+        self.concerned(seq, subject, |consumer| is_needed |= consumer.position.holds(seq));
+        is_needed
+    }
+
+    /// After a restart: finds the consumers with unacknowledged messages outside their filter.
+    pub(crate) fn find_refiltered<B: Blocks>(&mut self, store: &Store<B>) {
+        let refiltered = self.list.values().filter(|consumer| {
+            let mut subjects =
+                consumer.position.unacknowledged().filter_map(|seq| store.subject(store.subject_of(seq)?));
+            subjects.any(|subject| !consumer.filter.matches(subject.name()))
+        });
+        self.refiltered = refiltered.map(|consumer| consumer.number).collect();
+    }
+
+    /// Appends what replicas must agree on, for a digest.
+    pub(crate) fn describe(&self, out: &mut Vec<u8>) {
+        for consumer in self.names.values().filter_map(|number| self.list.get(number)) {
+            let position = &consumer.position;
+            push_string(out, consumer.name.as_bytes());
+            let numbers = [position.life.into(), position.agreed.consumer, position.agreed.stream];
+            out.extend(numbers.into_iter().chain(position.unacknowledged()).flat_map(u64::to_le_bytes));
+        }
     }
 
     /// A message was stored.

@@ -8,13 +8,18 @@ use natsfleet_core::hash::Rng;
 use super::edge::{
     Found, GroupId, Membership, Notice, Other, PeerId, Refused, Role, Settings, Snapshot, StateChunk, View,
 };
-use super::entries::Entries;
+use super::entries::{Entries, What};
+use super::eviction::Eviction;
+use super::health::CURRENT_NS;
 use super::history::{Histories, Remembered};
 use super::members::Members;
 use super::message::Envelope;
 use super::nodes::{News, Nodes};
 use super::replica::{Around, Replica};
 use crate::wal::{FileFault, Log, LogFiles};
+
+/// Entries that a follower of a busy group may lack and still be current.
+const IN_FLIGHT_ENTRIES: u64 = 8;
 
 /// All Raft groups of this process over one log.
 #[derive(Debug)]
@@ -35,6 +40,7 @@ pub struct Groups<F> {
     pub(super) moved: bool,
     ticked_ns: u64,
     pub(super) writing: super::turn::Writing,
+    pub(super) eviction: Eviction,
     pub(super) removed: Vec<(GroupId, u32)>,
     pub(super) out: Vec<Envelope>,
     pub(super) snapshots: Vec<Snapshot>,
@@ -49,6 +55,9 @@ impl<F: LogFiles> Groups<F> {
         let mut rng = Rng::new(settings.seed);
         let mut histories = Histories::default();
         let mut log = Log::open(files, settings.segment_bytes, rng.next_u64(), |seen| histories.see(seen))?;
+        if let Some(kind) = histories.unknown_kind {
+            return Err(FileFault::Broken(format!("the WAL has a record of unknown format (kind {kind})")));
+        }
         log.be_late(settings.late_ns);
         if log.segments() == 0 {
             // Others will be told who this is: that must not change with the next power failure.
@@ -71,6 +80,7 @@ impl<F: LogFiles> Groups<F> {
             moved: false,
             ticked_ns: now_ns,
             writing: super::turn::Writing::default(),
+            eviction: Eviction::default(),
             removed: Vec::new(),
             out: Vec::new(),
             snapshots: Vec::new(),
@@ -90,9 +100,11 @@ impl<F: LogFiles> Groups<F> {
             self.log.hold(replica.entries.slot(index).map_or(0, |slot| slot.place.segment));
         }
         self.replicas.insert(group, Box::new(replica));
-        self.with(group, now_ns, |replica, around| match damaged && !replica.members().wanted.is_empty() {
-            true => replica.fence(around),
-            false => replica.due_ns = now_ns + around.settings.election_ns,
+        self.with(group, now_ns, |replica, around| {
+            match damaged && around.settings.fences && !replica.members().wanted.is_empty() {
+                true => replica.fence(around),
+                false => replica.due_ns = now_ns + around.settings.election_ns,
+            }
         });
         let known = self.replicas.get(&group);
         Found {
@@ -252,6 +264,43 @@ impl<F: LogFiles> Groups<F> {
         self.log.scarce()
     }
 
+    /// Tells the other nodes whether this one's disk is full.
+    pub fn set_full(&mut self, is_full: bool) {
+        self.nodes.set_full(self.settings.node, is_full);
+    }
+
+    /// Whether a group has no quorum without replicas whose disks are full.
+    pub fn lacks_room(&self, group: GroupId, now_ns: u64) -> bool {
+        self.replicas.get(&group).is_some_and(|replica| {
+            replica.members().all().any(|peer| self.nodes.is_full(peer.node))
+                && !replica.has_quorum_with_room(&self.nodes, now_ns)
+        })
+    }
+
+    /// Sets the id of the meta group. Packets with another one are ignored.
+    pub fn set_meta_id(&mut self, meta_id: u64) {
+        self.nodes.meta_id = meta_id;
+    }
+
+    /// Visits a group's proposals after index `after`, committed or not. The error is the first index that cannot be read.
+    pub fn replay(&mut self, group: GroupId, after: u64, mut visit: impl FnMut(u64, &[u8])) -> Result<(), u64> {
+        let Some(replica) = self.replicas.get(&group) else { return Ok(()) };
+        for index in after + 1..=replica.entries.last() {
+            let slot = replica.entries.slot(index).ok_or(index)?;
+            match (slot.what, &slot.data) {
+                (What::Data, Some(data)) => visit(index, data),
+                (What::Data, None) => visit(index, &self.log.read(slot.place, slot.bytes).ok_or(index)?),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes what `open` has found, for an owner that never calls `turn`.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
+    }
+
     /// Why the log could not be written: what was ordered last is not on disk.
     pub fn fault(&self) -> Option<&FileFault> {
         self.log.fault()
@@ -311,9 +360,10 @@ impl<F: LogFiles> Groups<F> {
 
     /// Leaders that slept have something to say to it; if it led, it does not know that any more.
     fn node_is_back(&mut self, node: u32, restarted: bool, now_ns: u64) {
+        self.notices.extend(restarted.then_some(Notice::Restarted { node }));
         for group in self.sharing(node) {
             self.with(group, now_ns, |replica, around| match replica.lead().is_some() {
-                true => replica.wake(around),
+                true => replica.doubt(node, around),
                 false if restarted => replica.lose_leader(node, around),
                 false => {}
             });
@@ -327,7 +377,7 @@ impl<F: LogFiles> Groups<F> {
 
     /// When `tick` and `turn` have something to do, if nothing else happens.
     pub fn next_due_ns(&self) -> Option<u64> {
-        let log = self.log.mark_due_ns().into_iter().chain(self.log.retry_ns());
+        let log = self.log.mark_due_ns().into_iter().chain(self.log.retry_ns()).chain(self.eviction_due_ns());
         let due_ns = log.chain([self.due_ns]).min();
         let busy =
             !self.touched.is_empty() || self.nodes.is_waiting() || self.log.is_pending() && self.log.fault().is_none();
@@ -371,11 +421,18 @@ impl<F: LogFiles> Groups<F> {
     pub fn view(&self, group: GroupId, now_ns: u64) -> Option<View> {
         let replica = self.replicas.get(&group)?;
         let last = replica.entries.last();
+        let is_busy = replica.lead().is_some_and(|lead| now_ns < lead.busy_ns + CURRENT_NS);
+        let in_flight = if is_busy { IN_FLIGHT_ENTRIES } else { 0 };
         let others = replica.lead().into_iter().flat_map(|lead| &lead.others).map(|other| Other {
             peer: other.peer,
             lag: last - other.matched.min(last),
+            current: other.confirmed
+                && replica.members().votes(other.peer)
+                && self.nodes.alive(other.peer.node, now_ns)
+                && other.matched + in_flight >= last,
             silent_ns: now_ns.saturating_sub(other.heard_ns),
             alive: self.nodes.alive(other.peer.node, now_ns),
+            is_full: self.nodes.is_full(other.peer.node),
         });
         Some(View {
             me: replica.me,
@@ -386,6 +443,7 @@ impl<F: LogFiles> Groups<F> {
             last,
             last_term: replica.entries.term(last).unwrap_or(0),
             vote: replica.vote.node,
+            is_wanted: replica.members().wanted.contains(&replica.me.node),
             voters: replica.members().voters.clone(),
             others: others.collect(),
         })

@@ -40,7 +40,7 @@ pub struct Settings {
     pub seed: u64,
     /// Size of a segment of the log.
     pub segment_bytes: u64,
-    /// Past this many segments those that are behind are asked for checkpoints; past twice as many their entries move on.
+    /// Older segments than the newest so many are evicted.
     pub segments_kept: usize,
     /// How late the log may be synced. 0: before anything that rests on it is said. Anything else is the operator's wish: what was
     /// acknowledged within this time can be lost with the power.
@@ -49,6 +49,8 @@ pub struct Settings {
     pub beat_ns: u64,
     /// Without a leader for this long, up to twice as long, a member stands for election.
     pub election_ns: u64,
+    /// Whether a replica with a damaged log drops its entries at the start. False only to read a stopped node.
+    pub fences: bool,
 }
 
 impl Settings {
@@ -62,6 +64,7 @@ impl Settings {
             late_ns: 0,
             beat_ns: 150_000_000,
             election_ns: 1_000_000_000,
+            fences: true,
         }
     }
 }
@@ -158,6 +161,8 @@ pub struct View {
     pub last_term: u64,
     /// The node that it voted for in this term; 0 for none.
     pub vote: u32,
+    /// Whether the last order that this replica has seen names its node.
+    pub is_wanted: bool,
     /// Who decides.
     pub voters: Vec<PeerId>,
     /// The other members, at a leader.
@@ -175,6 +180,10 @@ pub struct Other {
     pub silent_ns: u64,
     /// Whether its node is heard.
     pub alive: bool,
+    /// It is a voter, has answered since its node was last away, and lacks at most the entries in flight.
+    pub current: bool,
+    /// Its node's disk is full.
+    pub is_full: bool,
 }
 
 /// A piece of a stream's state.
@@ -221,6 +230,28 @@ pub enum Notice {
         first: u64,
         /// The last of them.
         last: u64,
+    },
+    /// A segment that could not be understood was moved to quarantine.
+    Quarantined {
+        /// Which.
+        segment: u64,
+    },
+    /// The group had lost its quorum and resumes from this replica. Entries after `last` may have been lost.
+    Recovered {
+        /// The group.
+        group: GroupId,
+        /// The last entry that survived.
+        last: u64,
+    },
+    /// This replica may hold entries that its leader lacks. Set its data aside, then call `Groups::start_over`.
+    Diverged {
+        /// The group.
+        group: GroupId,
+    },
+    /// The process of another node has restarted.
+    Restarted {
+        /// The node.
+        node: u32,
     },
     /// This member of the group was damaged; it waits to be rebuilt from the others.
     Fenced {

@@ -12,7 +12,7 @@ impl Replica {
     /// Begins to take part. Those who come first in the group's order stand for election first, which spreads the leaders.
     pub fn start(&mut self, around: &mut Around<'_>) {
         self.started = true;
-        if self.is_alone() {
+        if self.is_alone() && self.may_lead() {
             return self.campaign(false, false, around);
         }
         self.hurry(around);
@@ -36,14 +36,22 @@ impl Replica {
         if self.lead().is_some() {
             return self.beat(around);
         }
+        if self.recovery.diverged {
+            return self.rest(around);
+        }
+        self.stand = Stand::Follower(None);
+        if self.started && self.try_recovery(around) {
+            return;
+        }
         let members = self.members();
         if self.started && self.may_lead() {
             return self.campaign(true, false, around);
         }
         // A newcomer may have been taken in by a leader who did not last.
-        if self.started && !members.votes(self.me) {
+        if self.started {
             let contacts: Vec<PeerId> = members.all().collect();
-            let nodes = members.wanted.iter().map(|&node| PeerId { node, life: 0 });
+            let assigned = self.recovery.assigned.iter().filter(|node| !members.wanted.contains(node));
+            let nodes = members.wanted.iter().chain(assigned).map(|&node| PeerId { node, life: 0 });
             let more: Vec<PeerId> = nodes.filter(|peer| contacts.iter().all(|known| known.node != peer.node)).collect();
             for peer in contacts.into_iter().chain(more).filter(|peer| peer.node != self.me.node) {
                 self.tell(peer, Message::Join, around);
@@ -68,6 +76,13 @@ impl Replica {
         }
     }
 
+    /// A node is back, perhaps with another disk: a leader asks its replica again before it calls it current.
+    pub fn doubt(&mut self, node: u32, around: &mut Around<'_>) {
+        let others = self.lead_mut().into_iter().flat_map(|lead| &mut lead.others);
+        others.filter(|other| other.peer.node == node).for_each(|other| other.confirmed = false);
+        self.wake(around);
+    }
+
     /// A node fell silent. A leader that slept finds out whether it still has a majority, when that may be gone.
     pub fn miss(&mut self, node: u32, around: &mut Around<'_>) {
         if self.lead().is_none() {
@@ -87,7 +102,7 @@ impl Replica {
     }
 
     /// Whether there is a leader, as far as one can know. The candidate's node knows better if it was the leader.
-    fn has_leader_but(&self, candidate: PeerId, around: &Around<'_>) -> bool {
+    pub(super) fn has_leader_but(&self, candidate: PeerId, around: &Around<'_>) -> bool {
         match &self.stand {
             Stand::Leader(_) => true,
             Stand::Follower(Some(leader)) if leader.node != candidate.node => match self.asleep {
@@ -173,7 +188,12 @@ impl Replica {
         }
         answers.push((from, granted));
         let answers = answers.clone();
-        if self.members().decide(|peer| answers.contains(&(peer, true))) {
+        let has_voted = |peer| answers.contains(&(peer, true));
+        let has_won = match self.recovery.electorate.as_slice() {
+            [] => self.members().decide(has_voted),
+            electorate => electorate.iter().copied().all(has_voted),
+        };
+        if has_won {
             match pre {
                 true => self.campaign(false, false, around),
                 false => self.begin_to_lead(around),
@@ -181,7 +201,8 @@ impl Replica {
         }
     }
 
-    fn begin_to_lead(&mut self, around: &mut Around<'_>) {
+    pub(super) fn begin_to_lead(&mut self, around: &mut Around<'_>) {
+        self.finish_recovery(around);
         let last = self.entries.last();
         // Who is elected has everything that is committed, hence what its stream has applied.
         self.commit = self.commit.max(self.handed.min(last));

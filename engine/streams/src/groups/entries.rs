@@ -188,10 +188,10 @@ impl Entries {
         self.released.drain(..)
     }
 
-    /// Indexes of entries that lie in this segment.
+    /// Indexes of entries that lie in this segment or an older one.
     pub fn within(&self, segment: u64) -> impl Iterator<Item = u64> + '_ {
         let places = self.slots.iter().zip(self.floor + 1..);
-        places.filter(move |(slot, _)| slot.place.segment == segment).map(|(_, index)| index)
+        places.filter(move |(slot, _)| (1..=segment).contains(&slot.place.segment)).map(|(_, index)| index)
     }
 }
 

@@ -86,6 +86,8 @@ pub struct Histories {
     /// What the node was called in new groups, and how many damages were known by then.
     life: (u32, u32),
     pub notices: Vec<Notice>,
+    /// An intact record that only a later release can have written.
+    pub unknown_kind: Option<u32>,
 }
 
 /// A group after a restart.
@@ -105,6 +107,7 @@ impl Histories {
                 self.damages += u32::from(to as usize > FRONT);
                 self.notices.push(Notice::Damaged { segment, from: from.into(), to: to.into() });
             }
+            Seen::Quarantined { segment } => self.notices.push(Notice::Quarantined { segment }),
             Seen::Cut { segment, from } => self.notices.push(Notice::Cut { segment, from: from.into() }),
         }
     }
@@ -133,7 +136,7 @@ impl Histories {
         }
         let moved = record.kind >= MOVED;
         let Some(what) = What::from_number(record.kind.saturating_sub(if moved { MOVED } else { ENTRY })) else {
-            history.gap = true;
+            self.unknown_kind = Some(record.kind);
             return;
         };
         if !moved {

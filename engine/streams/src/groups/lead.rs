@@ -42,6 +42,8 @@ pub struct Progress {
     /// What it gets next.
     pub next: u64,
     pub heard_ns: u64,
+    /// It has confirmed `matched` since its node was last away.
+    pub confirmed: bool,
     /// The last round that it answered.
     pub round: u64,
     /// The last commit that it was told.
@@ -59,6 +61,7 @@ impl Progress {
             matched: 0,
             next: last + 1,
             heard_ns: now_ns,
+            confirmed: false,
             round: 0,
             told: 0,
             mode: Mode::Probe { sent: false },
@@ -91,6 +94,7 @@ impl Progress {
 
     /// It has everything up to `matched`.
     pub fn took(&mut self, matched: u64) {
+        self.confirmed = true;
         self.matched = self.matched.max(matched);
         self.next = self.next.max(self.matched + 1);
         while self.waiting.front().is_some_and(|(last, _)| *last <= self.matched) {

@@ -75,7 +75,7 @@ impl Replica {
         let able = others.filter(|other| {
             self.members().voters.contains(&other.peer) && around.nodes.alive(other.peer.node, around.now_ns)
         });
-        able.max_by_key(|other| other.matched).map(|other| other.peer)
+        able.max_by_key(|other| (!around.nodes.is_full(other.peer.node), other.matched)).map(|other| other.peer)
     }
 
     /// The group is to live on these nodes, as the order with this number says.
@@ -102,7 +102,7 @@ impl Replica {
             && self.members.last().is_some_and(|(index, members)| *index <= self.commit && members.old.is_empty())
     }
 
-    fn push_members(&mut self, members: &Members, around: &mut Around<'_>) {
+    pub(super) fn push_members(&mut self, members: &Members, around: &mut Around<'_>) {
         let mut data = Vec::new();
         members.write(&mut Writer(&mut data));
         let last = self.push(Entry { term: self.term, what: What::Members, data: Arc::new(data) });
@@ -220,7 +220,7 @@ impl Replica {
             && lead.heir.is_none()
             && members.is_through()
             && members.decide(there)
-            && lead.others.iter().all(|other| other.matched == last || !there(other.peer))
+            && lead.others.iter().all(|other| other.confirmed && other.matched == last || !there(other.peer))
     }
 
     fn go_to_sleep(&mut self, around: &mut Around<'_>) {
@@ -248,6 +248,9 @@ impl Replica {
         self.change_step(around);
         let Some(lead) = self.lead() else { return };
         let there = lead.others.iter().filter(|other| around.nodes.alive(other.peer.node, around.now_ns));
+        let there = there.filter(|other| {
+            !around.nodes.is_full(other.peer.node) || !self.has_quorum_with_room(around.nodes, around.now_ns)
+        });
         let held = there.map(|other| other.matched).min().unwrap_or(u64::MAX).min(self.commit);
         let last = self.entries.last();
         let heir = lead.heir.map(|(heir, _)| heir).filter(|heir| lead.of(*heir, 0, |other| other.matched) == last);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::edge::{GroupId, PeerId};
 use super::entries::{Entry, What};
 use super::members::Members;
+use super::recovery::Status;
 use super::wire::{Reader, Writer};
 
 /// Room for what a leader's message has beside its entries, and for what each of them has beside its content.
@@ -92,6 +93,11 @@ pub enum Message {
     Newcomer {
         peer: PeerId,
     },
+    /// The sender has no leader and asks the receiver's node for its `Status`.
+    Survey {
+        round: u64,
+    },
+    Status(Status),
     Chunk(Chunk),
     /// A chunk was taken, and with the last one the whole state.
     Took {
@@ -161,6 +167,19 @@ impl Envelope {
                 to.u8(chunk.last.into());
                 to.bytes(&chunk.data);
             }
+            Message::Survey { round } => {
+                to.u8(13);
+                to.u64(*round);
+            }
+            Message::Status(status) => {
+                to.u8(14);
+                [status.round, status.last, status.last_term, status.applied]
+                    .into_iter()
+                    .for_each(|number| to.u64(number));
+                to.u8(status.has_leader.into());
+                to.u8(status.may_lead.into());
+                status.members.write(&mut to);
+            }
             Message::Seek => to.u8(12),
             Message::Newcomer { peer } => {
                 to.u8(11);
@@ -219,6 +238,16 @@ impl Envelope {
                 data: Arc::new(from.bytes()?.to_vec()),
             }),
             10 => Message::Took { index: from.u64()?, number: from.u32()? },
+            13 => Message::Survey { round: from.u64()? },
+            14 => Message::Status(Status {
+                round: from.u64()?,
+                last: from.u64()?,
+                last_term: from.u64()?,
+                applied: from.u64()?,
+                has_leader: from.u8()? > 0,
+                may_lead: from.u8()? > 0,
+                members: Members::read(from)?,
+            }),
             12 => Message::Seek,
             11 => Message::Newcomer { peer: from.u64()?.into() },
             _ => return None,

@@ -20,6 +20,7 @@
 //! replica ── one member: its log   election ── timers, votes                 leading ── commits, members, reads
 //! entries ── what the log has      lead ── what a leader knows of others     snapshots ── states in chunks
 //! members ── who, and majorities   history ── records, and a restart         message, nodes, wire ── packets
+//! recovery ── after a lost quorum  health ── caught-up voters                eviction ── old WAL segments
 //! ```
 //!
 //! Raft as published, with joint consensus, questions before elections, and these rules of our own:
@@ -33,12 +34,15 @@ mod all;
 mod edge;
 mod election;
 mod entries;
+mod eviction;
+mod health;
 mod history;
 mod lead;
 mod leading;
 mod members;
 mod message;
 mod nodes;
+mod recovery;
 mod replica;
 mod sending;
 mod snapshots;
@@ -52,3 +56,5 @@ pub use edge::{
     Committed, Found, GroupId, Membership, Notice, Other, PeerId, Refused, Role, Settings, Snapshot, StateChunk, Turn,
     View,
 };
+pub use health::Unhealthy;
+pub use recovery::epoch;

@@ -1,13 +1,14 @@
 //! The other nodes: who is there, and the packets for them. All groups' messages to a node travel together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::message::Envelope;
 use super::wire::{Reader, Writer};
 
 /// A packet that is larger gets no more messages.
 const PACKET_BYTES: usize = 256 << 10;
-const HEAD: usize = 12;
+/// Checksum, node, incarnation, meta group id, and whether the disk is full.
+const HEAD: usize = 21;
 
 #[derive(Debug, Default)]
 struct Node {
@@ -39,18 +40,43 @@ pub struct Nodes {
     /// Silent for longer is dead.
     patience_ns: u64,
     known: BTreeMap<u32, Node>,
+    /// Identifies the meta group; 0 while unknown. Group numbers of another meta group mean other streams.
+    pub meta_id: u64,
+    /// Nodes that the operator has removed.
+    pub removed: BTreeSet<u32>,
+    /// Nodes whose disk is full, this one included.
+    full: BTreeSet<u32>,
 }
 
 impl Nodes {
     /// Nobody yet.
     pub fn new(me: u32, incarnation: u32, patience_ns: u64) -> Self {
-        Self { me, incarnation, patience_ns, known: BTreeMap::new() }
+        Self {
+            me,
+            incarnation,
+            patience_ns,
+            known: BTreeMap::new(),
+            meta_id: 0,
+            removed: BTreeSet::new(),
+            full: BTreeSet::new(),
+        }
     }
 
     /// Whether it was heard lately.
     pub fn alive(&self, node: u32, now_ns: u64) -> bool {
         let heard_ns = self.known.get(&node).and_then(|known| known.heard_ns);
         node == self.me || heard_ns.is_some_and(|heard_ns| now_ns < heard_ns + self.patience_ns)
+    }
+
+    pub fn is_full(&self, node: u32) -> bool {
+        self.full.contains(&node)
+    }
+
+    pub fn set_full(&mut self, node: u32, is_full: bool) {
+        match is_full {
+            true => self.full.insert(node),
+            false => self.full.remove(&node),
+        };
     }
 
     /// Those that fell silent since `before_ns`.
@@ -85,6 +111,8 @@ impl Nodes {
             let mut to = Writer(&mut packet);
             to.u32(self.me);
             to.u32(self.incarnation);
+            to.u64(self.meta_id);
+            to.u8(self.full.contains(&self.me).into());
             known.packets.push(packet);
         }
         let last = known.packets.len() - 1;
@@ -125,11 +153,12 @@ impl Nodes {
         if crc32c::crc32c(packet.get(4..)?) != sum {
             return None;
         }
-        let (node, incarnation) = (reader.u32()?, reader.u32()?);
+        let (node, incarnation, meta_id, is_full) = (reader.u32()?, reader.u32()?, reader.u64()?, reader.u8()? > 0);
         debug_assert_eq!(packet.len() - reader.0.len(), HEAD);
-        if node == self.me {
+        if node == self.me || (meta_id != self.meta_id && meta_id != 0 && self.meta_id != 0) {
             return None;
         }
+        self.set_full(node, is_full);
         let alive = self.alive(node, now_ns);
         let known = self.known.entry(node).or_default();
         let news = match known.heard_ns {

@@ -7,10 +7,12 @@ use natsfleet_core::hash::Rng;
 
 use super::edge::{GroupId, Membership, Notice, PeerId, Role, Settings, Snapshot};
 use super::entries::{Entries, Entry, What};
+use super::health::Target;
 use super::lead::{Lead, Mode};
 use super::members::Members;
 use super::message::{Append, Envelope, Message};
 use super::nodes::Nodes;
+use super::recovery::Recovery;
 use super::wire::Reader;
 
 /// What a replica needs of the world during a call.
@@ -92,6 +94,8 @@ pub struct Replica {
     pub due_ns: u64,
     pub heard_ns: u64,
     pub taking: Option<Taking>,
+    pub recovery: Recovery,
+    pub target: Option<Target>,
     /// What the owner was told last.
     pub role: Option<Role>,
     pub members_told: u64,
@@ -128,6 +132,8 @@ impl Replica {
             due_ns: 0,
             heard_ns: 0,
             taking: None,
+            recovery: Recovery::default(),
+            target: None,
             role: None,
             members_told: floor,
             members_shared: floor,
@@ -152,7 +158,7 @@ impl Replica {
     /// what only it has.
     pub fn may_lead(&self) -> bool {
         let known = self.members.iter().rposition(|(index, _)| *index <= self.commit).unwrap_or(0);
-        self.members[known..].iter().any(|(_, members)| members.votes(self.me))
+        !self.is_of_earlier_epoch() && self.members[known..].iter().any(|(_, members)| members.votes(self.me))
     }
 
     /// Whether it decides alone.
@@ -200,6 +206,9 @@ impl Replica {
     pub fn step(&mut self, envelope: Envelope, around: &mut Around<'_>) {
         let Envelope { from, to, term, message, .. } = envelope;
         match message {
+            _ if self.recovery.diverged => return,
+            Message::Survey { round } => return self.surveyed(from, term, round, around),
+            Message::Status(status) => return self.take_status(from, term, status),
             Message::Join => return self.joined_by(from, around),
             Message::Seek if self.started => return self.tell(from, Message::Join, around),
             Message::Newcomer { peer } => return self.joined_by(peer, around),
@@ -232,6 +241,8 @@ impl Replica {
             self.follow(term, of_leader.then_some(from), around);
         }
         match message {
+            Message::Append(append) if self.contradicts(from, &append) => self.diverge(around),
+            Message::Chunk(_) if self.missed_recovery(from) => self.diverge(around),
             Message::Append(append) => self.append(from, append, around),
             Message::Sleep { index } => self.sleep(index),
             Message::Chunk(chunk) => self.take(from, chunk, around),
@@ -276,6 +287,7 @@ impl Replica {
     /// The stream has nothing that counts: everything has to come from the others.
     pub fn start_over(&mut self, around: &mut Around<'_>) {
         self.fence(around);
+        self.recovery.diverged = false;
         self.entries.reset(0, 0);
         let members = self.members().clone();
         self.members = vec![(0, members)];
@@ -304,7 +316,11 @@ impl Replica {
         let same = matches!(&self.stand, Stand::Follower(Some(known)) if Some(*known) == leader);
         if !same {
             self.leave(around);
-            self.stand = Stand::Follower(leader);
+            (self.stand, self.target) = (Stand::Follower(leader), None);
+            match leader {
+                Some(_) => self.end_recovery(),
+                None => self.recovery.cancel(),
+            }
         }
         self.asleep = false;
         if leader.is_some() {
@@ -328,10 +344,11 @@ impl Replica {
         if self.taking.as_ref().is_some_and(|taking| taking.leader != from && !taking.busy) {
             self.taking = None;
         }
+        self.aim_at(append.commit, around.now_ns);
         self.held = self.held.max(append.held);
         let floor = self.entries.floor();
         let (mut prev, mut entries) = (append.prev, append.entries.into_iter());
-        if around.refusing {
+        if around.refusing || self.saves_room(around) {
             entries = Vec::new().into_iter();
         }
         if prev < floor {
@@ -360,6 +377,17 @@ impl Replica {
         // Who sends what fits has given up sending a state.
         self.taking = self.taking.take().filter(|taking| taking.busy);
         self.tell(from, Message::Appended { matched, round: append.round }, around);
+    }
+
+    /// Whether the replicas with free disk space form a quorum.
+    pub(super) fn has_quorum_with_room(&self, nodes: &Nodes, now_ns: u64) -> bool {
+        self.members().decide(|peer| !nodes.is_full(peer.node) && nodes.alive(peer.node, now_ns))
+    }
+
+    /// A follower with a full disk takes entries only where it is needed for them, and in the meta group, which orders deletions.
+    fn saves_room(&self, around: &Around<'_>) -> bool {
+        let is_needed = || self.members().votes(self.me) && !self.has_quorum_with_room(around.nodes, around.now_ns);
+        around.nodes.is_full(self.me.node) && self.group != 0 && !is_needed()
     }
 
     /// Drops entries of a leader that failed. What is committed stays, whatever anybody says.
@@ -395,6 +423,7 @@ impl Replica {
     /// This memory cannot be relied on: begins another life, as nobody's member, after what the stream has on disk.
     pub fn fence(&mut self, around: &mut Around<'_>) {
         around.notices.push(Notice::Fenced { group: self.group });
+        self.recovery.cancel();
         self.leave(around);
         self.me.life = (around.rng.next_u64() >> 32) as u32 | 1;
         let floor = self.entries.floor();
@@ -410,15 +439,15 @@ impl Replica {
         self.due_ns = around.now_ns;
     }
 
-    /// Lets the log forget what the stream has on disk and nobody else needs.
-    pub fn forget(&mut self, pressed: bool) {
+    /// Lets the log forget what the stream has on disk and no follower needs; up to `evicted` even if one does.
+    pub fn forget(&mut self, evicted: u64) {
         let mut floor = self.checkpoint.min(self.handed).min(self.stable).min(self.commit);
         if let Some(lead) = self.lead() {
             let snapshots = lead.others.iter().filter_map(|other| other.snapshot_index()).min();
             floor = floor.min(snapshots.unwrap_or(u64::MAX));
         }
-        if !self.is_alone() && !pressed {
-            floor = floor.min(self.held);
+        if !self.is_alone() {
+            floor = floor.min(self.held.max(evicted));
         }
         if floor > self.entries.floor() {
             self.entries.raise_floor(floor);

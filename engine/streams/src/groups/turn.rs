@@ -13,10 +13,6 @@ use crate::wal::{Log, LogFiles, Place, Record};
 
 /// Contents handed out in one turn.
 const TURN_BYTES: usize = 16 << 20;
-/// Entries move on if they are no more than this part of a segment.
-const MOVED_PART: u64 = 4;
-/// Between two requests for checkpoints while the log finds no room for its next segment.
-const ROOM_NS: u64 = 500_000_000;
 /// Contents that a leader keeps at hand for members who are a little behind.
 const WARM_BYTES: usize = 4 << 20;
 
@@ -37,11 +33,7 @@ pub struct Writing {
     /// The segment that is written, as of the last sync.
     segment: u64,
     /// Segments up to this one go with the next sync: by then the log knows all floors.
-    unwanted: Option<u64>,
-    /// The segment that was written when groups were last asked for checkpoints.
-    asked: u64,
-    /// When groups are next asked for checkpoints because there is no room.
-    room_ns: u64,
+    pub(super) unwanted: Option<u64>,
     /// Votes and terms are never written late.
     must: bool,
     /// People know that the log refuses.
@@ -76,8 +68,7 @@ impl<F: LogFiles> Groups<F> {
             }
             self.follow_up(group, now_ns, out);
         }
-        self.make_room(now_ns, out);
-        self.keep_small(now_ns, out);
+        self.evict(now_ns, out);
         self.log.rest(now_ns);
         for envelope in std::mem::take(&mut self.out) {
             // What rests on something that is not on disk is not said. The other side asks again.
@@ -198,7 +189,7 @@ impl<F: LogFiles> Groups<F> {
             replica.role = Some(role);
             out.roles.push((group, role));
         }
-        replica.forget(false);
+        replica.forget(0);
         replica.entries.released().for_each(|segment| self.log.release(segment));
         let members_at = replica.members.last().map_or(0, |(index, _)| *index);
         let moved = std::mem::replace(&mut replica.members_shared, members_at) != members_at;
@@ -259,69 +250,11 @@ impl<F: LogFiles> Groups<F> {
         replica.entries.cool(cold.min(replica.held), 0);
         replica.entries.cool(cold, warm);
     }
-
-    /// Without room for the next segment every group is asked that has done something since its last checkpoint: what it let
-    /// go since then is still on disk.
-    fn make_room(&mut self, now_ns: u64, out: &mut Turn) {
-        if self.log.scarce().is_none() || now_ns < self.writing.room_ns {
-            return;
-        }
-        self.writing.room_ns = now_ns + ROOM_NS;
-        let behind = self.replicas.values().filter(|replica| replica.entries.floor() < replica.entries.last());
-        out.behind.extend(behind.map(|replica| replica.group));
-    }
-
-    /// Lets old segments go: by forgetting, by asking for checkpoints, at last by moving what is still wanted.
-    fn keep_small(&mut self, now_ns: u64, out: &mut Turn) {
-        if self.writing.unwanted.is_some() || self.log.fault().is_some() {
-            return;
-        }
-        if let Some(unwanted) = self.log.unwanted() {
-            let behind = self.replicas.values().filter(|replica| replica.entries.floor() > replica.floor_said);
-            let behind: Vec<GroupId> = behind.map(|replica| replica.group).collect();
-            if behind.is_empty() {
-                return self.log.remove_to(unwanted);
-            }
-            for group in behind {
-                self.with(group, now_ns, |replica, _| replica.unsaid = true);
-            }
-            self.writing.unwanted = Some(unwanted);
-            return;
-        }
-        let (segments, kept) = (self.log.segments(), self.settings.segments_kept.max(2));
-        let Some(oldest) = self.log.oldest().filter(|_| segments > kept) else { return };
-        // Once for each segment that comes, so that nobody is asked without end.
-        if self.writing.asked == self.writing.segment {
-            return;
-        }
-        self.writing.asked = self.writing.segment;
-        let (mut left, mut bytes) = (Vec::new(), 0);
-        for replica in self.replicas.values_mut().filter(|replica| replica.entries.within(oldest).next().is_some()) {
-            replica.forget(true);
-            replica.entries.released().for_each(|segment| self.log.release(segment));
-            let indexes: Vec<u64> = replica.entries.within(oldest).collect();
-            let sizes =
-                indexes.iter().filter_map(|index| replica.entries.slot(*index)).map(|slot| u64::from(slot.bytes));
-            bytes += sizes.sum::<u64>();
-            if !indexes.is_empty() {
-                out.behind.push(replica.group);
-                left.push((replica.group, indexes));
-            }
-        }
-        // To move much would only fill the log again: that has to wait for the streams.
-        if segments > 2 * kept && bytes <= self.settings.segment_bytes / MOVED_PART {
-            for (group, indexes) in left {
-                if let Some(replica) = self.replicas.get_mut(&group) {
-                    self.writing.move_on(replica, &indexes, &mut self.log);
-                }
-            }
-        }
-    }
 }
 
 impl Writing {
     /// Writes entries again, at the end of the log.
-    fn move_on<F: LogFiles>(&mut self, replica: &mut Replica, indexes: &[u64], log: &mut Log<F>) {
+    pub(super) fn move_on<F: LogFiles>(&mut self, replica: &mut Replica, indexes: &[u64], log: &mut Log<F>) {
         for &index in indexes {
             let Some(slot) = replica.entries.slot(index) else { continue };
             let data = slot.data.clone().or_else(|| log.read(slot.place, slot.bytes).map(Arc::new));

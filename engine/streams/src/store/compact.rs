@@ -1,6 +1,6 @@
 //! Blocks that are mostly empty, or small, become one.
 
-use super::files::Blocks;
+use super::files::{Blocks, Name};
 use super::record::Message;
 use super::segment::{Segment, SLOTS_MAX};
 use super::tail::Tail;
@@ -48,8 +48,10 @@ impl<B: Blocks> Store<B> {
                 }
             }
         }
-        if let Err(fault) = tail.write(&mut self.blocks) {
-            self.trouble = Some(fault);
+        if tail.write(&mut self.blocks).is_err() {
+            // The checkpoint goes on without compaction: on a full disk it is what makes room.
+            let _removed = self.blocks.remove(Name::Block(block));
+            self.next_block += 1;
             return false;
         }
         self.next_block += 1;

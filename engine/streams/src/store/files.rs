@@ -50,6 +50,8 @@ pub enum StorageFault {
     Full,
     /// There is no such file, or it is shorter.
     Missing,
+    /// The file may well be intact: the system lacks descriptors or memory, denies access, or the format is a later one.
+    Unavailable(String),
     /// Anything else, in the system's words.
     Failed(String),
 }
@@ -59,7 +61,7 @@ impl fmt::Display for StorageFault {
         match self {
             Self::Full => f.write_str("no space left"),
             Self::Missing => f.write_str("missing or too short"),
-            Self::Failed(why) => f.write_str(why),
+            Self::Failed(why) | Self::Unavailable(why) => f.write_str(why),
         }
     }
 }

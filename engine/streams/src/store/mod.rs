@@ -28,7 +28,7 @@ pub use export::{import, Export};
 pub use files::{Blocks, MemoryBlocks, Name, StorageFault};
 pub use filter::Filter;
 pub use record::Message;
-pub use state::Opened;
+pub use state::{check_versions, Opened};
 pub use subjects::{Subject, SubjectId};
 
 use pages::Pages;
@@ -103,6 +103,8 @@ pub struct Store<B: Blocks> {
     trouble: Option<StorageFault>,
     /// Messages that could not be read.
     lost: Vec<u64>,
+    /// Why the last failed read failed, unless that was damage.
+    unavailable: Option<StorageFault>,
 }
 
 impl<B: Blocks> Store<B> {
@@ -127,6 +129,7 @@ impl<B: Blocks> Store<B> {
             exports: 0,
             trouble: None,
             lost: Vec::new(),
+            unavailable: None,
         }
     }
 
@@ -169,6 +172,16 @@ impl<B: Blocks> Store<B> {
             self.write_out();
         }
         !self.departed.is_empty()
+    }
+
+    /// Why a read since the last call gave None for a message that may be intact.
+    pub fn take_unavailable(&mut self) -> Option<StorageFault> {
+        self.unavailable.take()
+    }
+
+    /// About how many bytes two checkpoints would free.
+    pub fn garbage_bytes(&self) -> u64 {
+        self.departed.len() as u64 * u64::from(self.layout.block_bytes) / 2
     }
 
     /// Messages that were found damaged.
@@ -316,7 +329,8 @@ impl<B: Blocks> Store<B> {
         self.segments.get(segment).map(|segment| segment.subject(slot)).filter(|&id| id != NONE)
     }
 
-    /// Reads a message; None when there is none, or when it is damaged: then [`Store::lost`] has it.
+    /// Reads a message; None when there is none, or when it is damaged: then [`Store::lost`] has it. See also
+    /// [`Store::take_unavailable`].
     #[inline]
     pub fn message(&mut self, seq: u64) -> Option<Message<'_>> {
         let (at, slot) = self.locate(seq)?;
@@ -342,6 +356,10 @@ impl<B: Blocks> Store<B> {
         let end = unwritten.map_or(u64::from(end), Tail::written_to);
         let packed = self.packed.contains(&block);
         let bytes = self.pages.get(&self.blocks, (block, end, packed), u64::from(offset) - 4, length as usize + 4);
+        if let Err(fault @ StorageFault::Unavailable(_)) = bytes {
+            self.unavailable = Some(fault);
+            return None;
+        }
         let message = bytes.ok().and_then(|bytes| record::verify(bytes, block)).filter(|message| message.seq == seq);
         if message.is_none() && !self.lost.contains(&seq) {
             self.lost.push(seq);
@@ -417,6 +435,7 @@ impl<B: Blocks> Store<B> {
 
     /// The files of a segment are not needed once there are two checkpoints without it.
     fn depart(&mut self, segment: &Segment) {
+        self.waiting.retain(|tail| tail.block != segment.block);
         self.pages.forget(segment.block);
         if self.layout.in_memory && self.exports == 0 {
             let _ = self.blocks.remove(Name::Block(segment.block)); // nobody refers to memory after a restart
@@ -437,6 +456,10 @@ impl<B: Blocks> Store<B> {
         if self.writes && self.tail.block == block {
             self.tail.erase(u64::from(offset), length);
         }
+        self.waiting
+            .iter_mut()
+            .filter(|tail| tail.block == block)
+            .for_each(|tail| tail.erase(u64::from(offset), length));
         let content = record::content(length);
         let start = u64::from(offset) + content.start as u64;
         if self.packed.contains(&block) {

@@ -19,7 +19,7 @@ const TRAILER: usize = 8;
 pub(super) const OVERHEAD: usize = FRONT + TRAILER;
 /// At the start of a block: a mark, its number, and the chain that its first record follows.
 pub(super) const BLOCK_HEAD: usize = 20;
-const MARK: &[u8; 8] = b"nfblock1";
+const MARK: &[u8; 8] = crate::formats::BLOCK.bytes;
 
 /// A stored message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -13,8 +13,9 @@ use super::segment::{Apart, Segment, SLOTS_MAX};
 use super::subjects::{Subjects, NONE};
 use super::{packed, Layout, Store, Totals};
 use crate::entry::{push_string, Reader};
+use crate::formats;
 
-const MARK: &[u8; 8] = b"nfstate1";
+const MARK: &[u8; 8] = formats::STATE.bytes;
 /// How the slots of a segment are told.
 const IN_FILE: u8 = 0;
 const IN_FILE_WITH_GAPS: u8 = 1;
@@ -31,32 +32,33 @@ pub struct Opened {
 }
 
 impl<B: Blocks> Store<B> {
-    /// Opens what the last whole checkpoint describes; the error says what is damaged.
-    pub fn open(blocks: B, layout: Layout) -> Result<(Self, Opened), String> {
-        let files = blocks.list().map_err(|fault| format!("files can not be listed: {fault}"))?;
+    /// Opens what the last whole checkpoint describes; `StorageFault::Failed` says what is damaged.
+    pub fn open(blocks: B, layout: Layout) -> Result<(Self, Opened), StorageFault> {
+        let damaged = |why: &str| StorageFault::Failed(why.into());
+        let files = blocks.list()?;
         let mut opened = Opened::default();
         if files.is_empty() {
             return Ok((Self::empty(blocks, layout), opened));
         }
         let mut images: Vec<(u64, Vec<u8>)> = Vec::new();
         for &(name, length) in files.iter().filter(|(name, _)| matches!(name, Name::State(_))) {
-            match read_image(&blocks, name, length) {
+            match read_image(&blocks, name, length)? {
                 Some(image) => images.push(image),
                 None => opened.findings.push(format!("{name} is damaged")),
             }
         }
         images.sort_unstable_by_key(|(number, _)| *number);
-        let (number, image) = images.pop().ok_or("there are blocks, but no whole state file")?;
+        let (number, image) = images.pop().ok_or_else(|| damaged("there are blocks, but no whole state file"))?;
         let mut store = Self::empty(blocks, layout);
         store.checkpoints = number + 1;
         let packed =
             files.iter().filter_map(|(name, _)| if let Name::Packed(block) = name { Some(*block) } else { None });
         store.packed = packed.collect();
         let mut rest = Reader(&image);
-        store.restore(&mut rest, &mut opened.findings).ok_or("the state file does not make sense")?;
-        opened.extra = Some(rest.string().ok_or("the state file ends early")?.to_vec());
+        store.restore(&mut rest, &mut opened.findings).ok_or_else(|| damaged("the state file does not make sense"))?;
+        opened.extra = Some(rest.string().ok_or_else(|| damaged("the state file ends early"))?.to_vec());
         store.let_go_of_the_rest(&files);
-        Ok((store, opened))
+        store.take_unavailable().map_or(Ok((store, opened)), Err)
     }
 
     /// Writes down everything with `extra` of the caller. Afterwards the last but one checkpoint is not needed any more.
@@ -266,9 +268,17 @@ impl<B: Blocks> Store<B> {
         Some(segment)
     }
 
-    fn read_index(&self, block: u64, slots: usize) -> Option<(Vec<u32>, Vec<u32>)> {
+    /// None for a failed read; one that is no sign of damage fails the opening.
+    fn note_read(&mut self, read: Result<(), StorageFault>) -> Option<()> {
+        if let Err(fault @ StorageFault::Unavailable(_)) = &read {
+            self.unavailable = Some(fault.clone());
+        }
+        read.ok()
+    }
+
+    fn read_index(&mut self, block: u64, slots: usize) -> Option<(Vec<u32>, Vec<u32>)> {
         let mut bytes = vec![0; slots * 8 + 4];
-        self.blocks.read(Name::Index(block), 0, &mut bytes).ok()?;
+        self.note_read(self.blocks.read(Name::Index(block), 0, &mut bytes))?;
         let (body, checksum) = bytes.split_last_chunk()?;
         let mut rest = Reader(body);
         (crc32c::crc32c_append(block as u32, body) == u32::from_le_bytes(*checksum)).then_some(())?;
@@ -276,12 +286,12 @@ impl<B: Blocks> Store<B> {
     }
 
     /// Finds the messages of a block whose index is damaged. Those that cannot be read stay without subject.
-    fn read_block(&self, segment: &mut Segment, slots: usize) {
+    fn read_block(&mut self, segment: &mut Segment, slots: usize) {
         segment.subjects = vec![NONE; slots];
         segment.offsets = vec![0; slots];
         let mut bytes = vec![0; segment.end as usize];
         let packed = self.packed.contains(&segment.block);
-        if packed::read(&self.blocks, (segment.block, packed), 0, &mut bytes).is_err() {
+        if self.note_read(packed::read(&self.blocks, (segment.block, packed), 0, &mut bytes)).is_none() {
             return;
         }
         let (mut end, mut next) = (BLOCK_HEAD, 0);
@@ -370,17 +380,41 @@ fn numbers(rest: &mut Reader<'_>, count: usize) -> Option<Vec<u32>> {
     Some(whole.collect())
 }
 
-/// The number of a state file and what follows it.
-fn read_image<B: Blocks>(blocks: &B, name: Name, length: u64) -> Option<(u64, Vec<u8>)> {
-    let mut bytes = vec![0; length as usize];
-    blocks.read(name, 0, &mut bytes).ok()?;
-    let (body, checksum) = bytes.split_last_chunk()?;
-    if crc32c::crc32c(body) != u32::from_le_bytes(*checksum) || !body.starts_with(MARK) {
-        return None;
+/// Refuses a stream whose checkpoints or newest block have another format version. Changes nothing.
+pub fn check_versions<B: Blocks>(blocks: &B) -> Result<(), StorageFault> {
+    let files = blocks.list()?;
+    let newest = files.iter().filter(|(name, _)| matches!(name, Name::Block(_))).max();
+    for &(name, length) in files.iter().filter(|(name, _)| matches!(name, Name::State(_))).chain(newest) {
+        let mut front = [0; MARK.len()];
+        match (name, blocks.read(name, 0, &mut front)) {
+            (Name::State(_), Ok(())) if front != *MARK => drop(read_image(blocks, name, length)?),
+            (Name::Block(_), Ok(())) => {
+                formats::BLOCK.check(&front, || false).map_err(|why| other_version(name, &why))?
+            }
+            _ => {}
+        }
     }
-    let number = Reader(body.get(MARK.len()..)?).u64()?;
-    let end = body.len();
-    bytes.truncate(end);
+    Ok(())
+}
+
+fn other_version(name: Name, why: &str) -> StorageFault {
+    StorageFault::Unavailable(format!("{name} {why}"))
+}
+
+/// The number of a state file and what follows it; None if it is damaged.
+fn read_image<B: Blocks>(blocks: &B, name: Name, length: u64) -> Result<Option<(u64, Vec<u8>)>, StorageFault> {
+    let mut bytes = vec![0; length as usize];
+    match blocks.read(name, 0, &mut bytes) {
+        Err(fault @ StorageFault::Unavailable(_)) => return Err(fault),
+        Err(_) => return Ok(None),
+        Ok(()) => {}
+    }
+    let Some((body, checksum)) = bytes.split_last_chunk() else { return Ok(None) };
+    let is_intact = crc32c::crc32c(body) == u32::from_le_bytes(*checksum);
+    formats::STATE.check(body, || is_intact).map_err(|why| other_version(name, &why))?;
+    let number = body.strip_prefix(MARK).filter(|_| is_intact).and_then(|rest| Reader(rest).u64());
+    let Some(number) = number else { return Ok(None) };
+    bytes.truncate(body.len());
     bytes.drain(..MARK.len() + 8);
-    Some((number, bytes))
+    Ok(Some((number, bytes)))
 }

@@ -1,6 +1,7 @@
 //! Carrying out committed entries: the same on every replica.
 
-use super::{Effects, Refusal, Stream, MARK_ENTRIES};
+use super::retention::Cause;
+use super::{Effects, Refusal, Stream};
 use crate::consumer::Ended;
 use crate::entry::{self, Kind, Reader, Run};
 use crate::store::Blocks;
@@ -8,17 +9,18 @@ use crate::store::Blocks;
 impl<B: Blocks> Stream<B> {
     /// Carries out a committed entry.
     pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
-        if index / MARK_ENTRIES > self.applied / MARK_ENTRIES {
-            self.marks = [self.marks[1], (self.applied, self.hash)];
-        }
         self.applied = index;
         let Some((time_ns, records)) = entry::open(data) else { return };
-        self.time_ns = self.time_ns.max(time_ns);
+        self.follow_clock(time_ns);
         self.expire(out);
         for (kind, body) in records {
             match kind {
                 Kind::Publishes => Run::new(body).for_each(|heard| self.publish(&heard, out)),
-                Kind::Time => {}
+                Kind::Time => {
+                    if let Some(from) = Reader(body).u64() {
+                        self.digest = self.hash_content(from);
+                    }
+                }
                 Kind::Deliveries => self.apply_deliveries(Reader(body), out),
                 Kind::Ack => self.apply_end(Reader(body), out),
                 Kind::Copy => self.apply_copy(Reader(body), out),
@@ -81,7 +83,7 @@ impl<B: Blocks> Stream<B> {
     }
 
     fn release_all(&mut self, mut released: Vec<u64>, out: &mut Effects) {
-        released.drain(..).for_each(|seq| self.release(seq, out));
+        released.drain(..).for_each(|seq| self.release(seq, Cause::Consumed, out));
         self.released = released;
     }
 }

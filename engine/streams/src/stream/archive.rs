@@ -4,7 +4,7 @@
 //! signed; then name, headers and payload. The name of a message is its subject.
 
 use super::copies::RESTORED;
-use super::effects::Effects;
+use super::effects::{Effects, Refusal};
 use super::Stream;
 use crate::entry::{push_record, push_string, Heard, Kind};
 use crate::store::{Blocks, Message};
@@ -52,7 +52,11 @@ fn entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
 
 impl<B: Blocks> Stream<B> {
     /// Appends the messages from `from` to `to`, until there are about `bytes`. Gives where to go on, 0 at the end.
-    pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> u64 {
+    pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Refusal> {
+        self.reading(|stream| stream.push_entries(from, to, bytes, out))
+    }
+
+    fn push_entries(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> u64 {
         let mut next = self.store.next_from(from);
         while let Some(seq) = next.filter(|&seq| seq <= to) {
             if out.len() >= bytes {

@@ -31,7 +31,7 @@ pub(super) struct Batch {
     messages: Vec<u8>,
     count: u64,
     /// When the last one came.
-    heard_ns: i64,
+    pub(super) heard_ns: i64,
 }
 
 fn refuse<T>(err_code: u16, text: &str) -> Result<T, Refusal> {

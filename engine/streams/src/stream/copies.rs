@@ -179,15 +179,18 @@ impl<B: Blocks> Stream<B> {
         let Some(delivered) = delivered(heard.reply) else {
             let mut told = fields(heard.headers).filter(|(name, _)| *name == b"Nats-Last-Consumer");
             let last: u64 = told.next().and_then(|(_, last)| std::str::from_utf8(last).ok()?.parse().ok()).unwrap_or(0);
+            // A heartbeat repeats a flow control request whose answer was lost.
+            let stalled = fields(heard.headers).find(|(name, _)| *name == b"Nats-Consumer-Stalled");
+            let reply = stalled.map_or(heard.reply, |(_, subject)| subject);
             if last >= following.expected {
                 following.gap(out);
-            } else if !heard.reply.is_empty() {
+            } else if !reply.is_empty() {
                 // Answered when what came before is stored: then the origin need not keep it for this copy.
                 push_record(&mut out.propose, Kind::Copy, |body| {
                     for number in [0, following.expected - 1, following.newest] {
                         body.extend_from_slice(&number.to_le_bytes());
                     }
-                    body.extend_from_slice(heard.reply);
+                    body.extend_from_slice(reply);
                 });
             }
             return;

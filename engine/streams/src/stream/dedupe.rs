@@ -66,6 +66,11 @@ impl Dedupe {
         self.table.insert_unique(hash.hash_one(id), number, |&other| hash.hash_one(id_of(known, bytes, base, other)));
     }
 
+    /// The clock was set back: ids keep their age.
+    pub(super) fn set_back(&mut self, by_ns: i64) {
+        self.known.iter_mut().for_each(|known| known.time_ns = known.time_ns.saturating_sub(by_ns));
+    }
+
     /// Forgets what was stored at `time_ns` or before.
     pub(super) fn forget_until(&mut self, time_ns: i64) {
         while let Some(oldest) = self.known.front().filter(|known| known.time_ns <= time_ns) {

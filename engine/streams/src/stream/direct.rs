@@ -25,7 +25,9 @@ impl<B: Blocks> Stream<B> {
         if heard.reply.is_empty() {
             return;
         }
-        if let Err(status) = self.answer_get(heard, out) {
+        if let Err(status) =
+            self.reading(|stream| stream.answer_get(heard, out)).unwrap_or(Err("500 Storage Unavailable"))
+        {
             self.send_status(heard.reply, status, None, out);
         }
     }

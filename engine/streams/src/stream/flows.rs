@@ -32,7 +32,7 @@ pub(super) struct Flow {
     /// How many were stored, and the sequence of the last one.
     count: u64,
     last_seq: u64,
-    heard_ns: i64,
+    pub(super) heard_ns: i64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

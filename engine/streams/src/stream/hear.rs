@@ -68,6 +68,7 @@ impl<B: Blocks> Stream<B> {
             self.consumers.dismiss("409 Leadership Change", self.setup.account, out);
         }
         (self.leads, self.rests) = (leads, false);
+        (self.time_proposed_ns, self.tried_ns) = (0, 0);
         self.sent.clear();
         self.following.clear();
         self.consumers.lead(leads, &self.setup, now_ns);

@@ -14,10 +14,12 @@
 mod apply;
 mod archive;
 mod batches;
+mod clock;
 mod config;
 mod copies;
 mod counters;
 mod dedupe;
+mod digest;
 mod direct;
 mod effects;
 mod flows;
@@ -27,12 +29,15 @@ mod open;
 mod orders;
 mod publish;
 mod removal;
+mod retention;
 mod rules;
 #[cfg(test)]
 pub(crate) mod tests;
 mod view;
 
+pub use clock::CLOCK_STEP_NS;
 pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, TransformConfig};
+pub use digest::Digest;
 pub use effects::{outgoing, Address, Effects, Outgoing, Refusal};
 
 pub use hear::What;
@@ -49,9 +54,6 @@ use copies::{Following, Taken};
 use dedupe::Dedupe;
 use flows::Flow;
 use rules::Rules;
-
-/// Entries between two places at which replicas can be compared.
-const MARK_ENTRIES: u64 = 256;
 
 /// Who a stream is, as long as this process runs.
 #[derive(Debug, Clone, Default)]
@@ -85,12 +87,12 @@ pub struct Report {
     pub findings: Vec<String>,
 }
 
-/// Why a stream cannot be opened: it is to be fenced, and rebuilt from its peers.
+/// Why a stream cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Damage {
-    /// A file that is needed is damaged or missing.
+    /// A file that is needed is damaged or missing: the replica is to be rebuilt from its peers.
     File(String),
-    /// The files could not be read.
+    /// The system refused; a later attempt may succeed.
     Storage(StorageFault),
 }
 
@@ -133,8 +135,11 @@ pub struct Stream<B: Blocks> {
     /// The entries of the last two checkpoints.
     saved: (u64, u64),
     hash: u64,
-    /// The last two places at which replicas can be compared: an entry, and the hash after it.
-    marks: [(u64, u64); 2],
+    digest: Option<Digest>,
+    /// The first message after the clock was set back, with its time.
+    after_step: (u64, i64),
+    /// A message was erased since the owner last asked.
+    has_erased: bool,
     leads: bool,
     /// Another member is about to lead: nothing is delivered.
     rests: bool,
@@ -165,19 +170,19 @@ impl<B: Blocks> Stream<B> {
         self.applied
     }
 
-    /// Over everything that was applied: equal on replicas that have applied the same entries.
+    /// Over the counters after each entry: equal on replicas that have applied the same entries.
     pub fn running_hash(&self) -> u64 {
         self.hash
     }
 
-    /// The last entry for which every replica remembers its running hash, and that hash; entry 0 if there was none yet.
-    pub fn mark(&self) -> (u64, u64) {
-        self.marks[1]
+    /// Whether a message was erased since the last call. Its payload is in the WAL until the owner removes it there.
+    pub fn take_erased(&mut self) -> bool {
+        std::mem::take(&mut self.has_erased)
     }
 
-    /// The running hash after an entry, if it was such a one not long ago.
-    pub fn hash_at(&self, entry: u64) -> Option<u64> {
-        self.marks.iter().find(|(index, _)| *index == entry && entry > 0).map(|(_, hash)| *hash)
+    /// About how many bytes two checkpoints would free.
+    pub fn garbage_bytes(&self) -> u64 {
+        self.store.garbage_bytes()
     }
 
     /// Whether messages were found that cannot be read.

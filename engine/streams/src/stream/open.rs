@@ -31,7 +31,10 @@ impl<B: Blocks> Stream<B> {
     /// Opens a stream, or makes it when there is nothing yet: then `config` counts, later the one that was stored.
     pub fn open(setup: Setup, config: StreamConfig, blocks: B) -> Result<(Self, Report), Damage> {
         let seed = setup.seed;
-        let (store, opened) = Store::open(blocks, layout_of(&config, &setup)).map_err(Damage::File)?;
+        let (store, opened) = Store::open(blocks, layout_of(&config, &setup)).map_err(|fault| match fault {
+            StorageFault::Failed(why) => Damage::File(why),
+            other => Damage::Storage(other),
+        })?;
         let mut stream = Self {
             rules: Rules::of(&config, &setup.domain),
             consumers: Consumers::new(seed),
@@ -48,7 +51,9 @@ impl<B: Blocks> Stream<B> {
             applied: 0,
             saved: (0, 0),
             hash: 0,
-            marks: [(0, 0); 2],
+            digest: None,
+            after_step: (0, 0),
+            has_erased: false,
             leads: false,
             rests: false,
             paused: false,
@@ -68,6 +73,7 @@ impl<B: Blocks> Stream<B> {
                     .restore(&mut Reader(&extra))
                     .ok_or_else(|| Damage::File("the state does not make sense".into()))?;
                 stream.saved = (stream.applied, stream.applied);
+                stream.consumers.find_refiltered(&stream.store);
             }
             None => {
                 stream.store.skip_to(stream.config.first_seq.saturating_sub(1));

@@ -197,11 +197,11 @@ impl<B: Blocks> Stream<B> {
 
     fn create_consumer(&mut self, create: CreateConsumer, out: &mut Effects) -> Answer {
         let CreateConsumer { name, config, created } = create;
-        let known = self.consumers.named(name.as_bytes()).map(|consumer| (consumer.number, consumer.floor()));
+        let known = self.consumers.named(name.as_bytes()).map(|consumer| (consumer.number, consumer.first_needed()));
         let number = match known {
-            Some((number, floor)) => {
+            Some((number, first)) => {
                 self.consumers.change(number, |consumer| consumer.update(config));
-                self.release_from(floor + 1, out);
+                self.release_from(first, out);
                 number
             }
             None => {
@@ -225,7 +225,7 @@ impl<B: Blocks> Stream<B> {
     fn delete_consumer(&mut self, name: &str, out: &mut Effects) -> Answer {
         let mut consumer = self.consumers.remove(name).ok_or_else(no_consumer)?;
         consumer.dismiss("409 Consumer Deleted", self.setup.account, out);
-        self.release_from(consumer.floor() + 1, out);
+        self.release_from(consumer.first_needed(), out);
         Ok(json!({"success": true}))
     }
 
@@ -244,7 +244,7 @@ impl<B: Blocks> Stream<B> {
 
     fn reset(&mut self, reset: &Reset, out: &mut Effects) -> Answer {
         let consumer = self.consumers.named(reset.name.as_bytes()).ok_or_else(no_consumer)?;
-        let (number, floor) = (consumer.number, consumer.floor());
+        let (number, floor, first) = (consumer.number, consumer.floor(), consumer.first_needed());
         if reset.seq > 0 {
             let refuse = |why: &str| Err(Refusal::new(400, 10_204, format!("invalid reset: {why}")));
             use crate::consumer::DeliverPolicy::{All, ByStartSequence, ByStartTime};
@@ -263,6 +263,7 @@ impl<B: Blocks> Stream<B> {
         }
         let before = if reset.seq > 0 { reset.seq - 1 } else { floor };
         self.consumers.change(number, |consumer| consumer.reset(before));
+        self.release_from(first, out);
         let mut view = self.view_of(number, self.time_ns, out)?;
         if let Some(members) = view.as_object_mut() {
             members.insert("reset_seq".to_string(), (before + 1).into());

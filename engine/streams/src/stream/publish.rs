@@ -2,7 +2,7 @@
 
 use natsfleet_core::subject;
 
-use super::config::{Discard, Retention};
+use super::config::Discard;
 use super::effects::{Address, Effects};
 use super::flows::is_part;
 use super::headers::{life, push_line, push_number, push_with, push_without, Life, Wishes};
@@ -303,7 +303,7 @@ impl<B: Blocks> Stream<B> {
 
     /// Stores a message that may be stored, and removes what has to give way.
     pub(super) fn keep(&mut self, heard: &Heard<'_>, wanted: Life, out: &mut Effects) -> u64 {
-        if self.config.retention == Retention::Interest && !self.is_wanted(heard.subject) {
+        if self.is_unwanted(heard.subject) {
             return self.store.pass_over(self.time_ns);
         }
         let marker_ttl = self.config.subject_delete_marker_ttl;
@@ -350,12 +350,6 @@ impl<B: Blocks> Stream<B> {
         let seq = self.store.append(self.time_ns, subject, headers, payload);
         self.consumers.stored(subject, self.leads);
         seq
-    }
-
-    fn is_wanted(&mut self, subject: &[u8]) -> bool {
-        let mut wanted = false;
-        self.consumers.interested(subject, |_| wanted = true);
-        wanted
     }
 
     /// Publishes a stored message once more, where the configuration says.

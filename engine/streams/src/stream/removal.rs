@@ -1,8 +1,8 @@
-//! How messages leave a stream: limits, age, purges, and consumers that are done with them.
+//! How messages leave a stream: limits, age and purges. What consumers release is in `retention`.
 
 use serde_json::json;
 
-use super::config::{Discard, Retention};
+use super::config::Discard;
 use super::effects::Effects;
 use super::headers::{life, Life, Wishes};
 use super::Stream;
@@ -16,12 +16,6 @@ const BY_LIMITS: &str = "Message deleted by stream limits";
 const DELETED: &str = "Unacknowledged message was deleted";
 
 impl<B: Blocks> Stream<B> {
-    /// True when acknowledgements remove nothing.
-    #[inline]
-    pub(super) fn keeps_all(&self) -> bool {
-        self.config.retention == Retention::Limits
-    }
-
     /// Removes a message, and tells consumers that still had it open.
     fn remove(&mut self, seq: u64, why: &str, out: &mut Effects) -> bool {
         let Some(id) = self.store.remove(seq) else { return false };
@@ -32,6 +26,7 @@ impl<B: Blocks> Stream<B> {
     /// Removes a message and overwrites what it said.
     pub(super) fn erase(&mut self, seq: u64, out: &mut Effects) -> bool {
         let Some(id) = self.store.erase(seq) else { return false };
+        self.has_erased = true;
         self.tell_gone(seq, id, DELETED, out);
         true
     }
@@ -46,7 +41,7 @@ impl<B: Blocks> Stream<B> {
         }
         let Some(subject) = self.store.subject(id) else { return };
         let leads = self.leads;
-        self.consumers.interested(subject.name(), |consumer| {
+        self.consumers.concerned(seq, subject.name(), |consumer| {
             if let Some((consumer_seq, deliveries)) = consumer.gone(seq).filter(|_| leads) {
                 let note = json!({
                     "what": "terminated", "consumer": consumer.name, "consumer_seq": consumer_seq, "stream_seq": seq,
@@ -55,30 +50,6 @@ impl<B: Blocks> Stream<B> {
                 out.notes.push(note.to_string());
             }
         });
-    }
-
-    /// A consumer does not need a message any more: it goes when nobody does.
-    pub(super) fn release(&mut self, seq: u64, out: &mut Effects) {
-        let Some(subject) = self.store.subject_of(seq).and_then(|id| self.store.subject(id)) else { return };
-        let mut held = false;
-        if self.config.retention == Retention::Interest {
-            self.consumers.interested(subject.name(), |consumer| held |= consumer.holds(seq));
-        }
-        if !held {
-            self.remove(seq, DELETED, out);
-        }
-    }
-
-    /// Removes whatever nobody needs, from `from` on: after a consumer went or wants something else.
-    pub(super) fn release_from(&mut self, from: u64, out: &mut Effects) {
-        if self.config.retention != Retention::Interest {
-            return;
-        }
-        let mut next = self.store.next_from(from);
-        while let Some(seq) = next {
-            self.release(seq, out);
-            next = self.store.next_from(seq + 1);
-        }
     }
 
     /// Removes the oldest messages until all limits hold again after one of `subject` was stored.
@@ -203,9 +174,10 @@ impl<B: Blocks> Stream<B> {
         let first = self.store.totals().first_seq.max(self.spared_to + 1);
         let seq = self.store.next_from(first)?;
         if self.oldest.0 != seq {
-            self.oldest = (seq, self.store.time_of(seq).unwrap_or(i64::MIN));
+            let time_ns = self.store.time_of(seq);
+            self.oldest = (seq, time_ns.or_else(|| self.store.lost().contains(&seq).then_some(i64::MIN))?);
         }
-        Some(self.oldest)
+        Some((seq, self.aged_from(seq, self.oldest.1)))
     }
 
     fn lives_for_ever(&mut self, seq: u64) -> bool {

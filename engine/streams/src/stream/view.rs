@@ -77,7 +77,7 @@ impl<B: Blocks> Stream<B> {
         let mut unused = Effects::default();
         let answer = match question {
             Question::Info(info) => self.info(&info),
-            Question::Message(wanted) => self.show_message(&wanted)?,
+            Question::Message(wanted) => self.reading(|stream| stream.show_message(&wanted))??,
             Question::Copies(_) => self.view_copies(now_ns),
             Question::Names(_) => json!({"consumers": self.consumers.names().collect::<Vec<_>>()}),
             Question::Consumer(Named { name }) => {
@@ -93,6 +93,19 @@ impl<B: Blocks> Stream<B> {
             }
         };
         Ok(answer.to_string())
+    }
+
+    /// The part of `info` that sums over streams need. It reads no file.
+    pub fn counters(&self) -> Value {
+        let totals = self.store.totals();
+        json!({"state": {"messages": totals.messages, "bytes": totals.bytes, "consumer_count": self.consumers.listed()}})
+    }
+
+    /// Runs something that reads messages. An error of the system overrides its result, which would be "not found".
+    pub(super) fn reading<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Result<T, Refusal> {
+        self.store.take_unavailable();
+        let result = read(self);
+        self.store.take_unavailable().map_or(Ok(result), |fault| Err(Refusal::new(503, 10_077, fault.to_string())))
     }
 
     pub(super) fn info(&mut self, info: &Info) -> Value {

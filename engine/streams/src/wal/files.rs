@@ -29,6 +29,11 @@ pub trait LogFiles {
     /// do not fail for want of space.
     fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileFault>;
 
+    /// The disk is full: gives up reserved space, so that a segment of `bytes` fits. Returns false if no space is reserved.
+    fn release_reserve(&mut self, _bytes: u64) -> bool {
+        false
+    }
+
     /// Writes at a place; on disk only after `sync`. After an error nothing is known of the range.
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileFault>;
 

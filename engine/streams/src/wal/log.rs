@@ -10,6 +10,10 @@ use super::segment::{mark, Title, FRONT};
 const MARK_NS: u64 = 50_000_000;
 /// How long to wait before a disk that refused is tried again.
 const RETRY_NS: u64 = 500_000_000;
+const SEGMENT_BYTES_MIN: u64 = 32 << 10;
+const SEGMENT_BYTES_MAX: u64 = 1 << 31;
+/// Room for further records in a segment that is made on a full disk.
+const RESERVED_ROOM_BYTES: u64 = 128 << 10;
 /// A buffer that was larger than this is given back.
 const BUFFER_BYTES: usize = 8 << 20;
 
@@ -52,6 +56,8 @@ pub struct Log<F> {
     late_ns: u64,
     /// The last segment takes no more records: it is of an earlier run, or a write failed.
     closed: bool,
+    /// The next sync begins a segment, even without records.
+    rotates: bool,
     /// Records that are not on disk.
     pending: Vec<u8>,
     /// How much could not be written last.
@@ -83,7 +89,7 @@ impl<F: LogFiles> Log<F> {
         Self {
             files,
             id,
-            segment_bytes: segment_bytes.clamp(32 << 10, 1 << 31),
+            segment_bytes: segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
             segments: segments.iter().map(|&number| Segment { number, wanted: 0 }).collect(),
             highest: end.segments_highest,
             ready: None,
@@ -94,6 +100,7 @@ impl<F: LogFiles> Log<F> {
             late_ns: 0,
             chain: end.chain,
             closed: true,
+            rotates: false,
             pending: Vec::new(),
             failed_bytes: 0,
             marks: 0,
@@ -131,7 +138,7 @@ impl<F: LogFiles> Log<F> {
 
     /// Whether there is something to sync.
     pub fn is_pending(&self) -> bool {
-        !self.pending.is_empty()
+        !self.pending.is_empty() || self.rotates
     }
 
     /// The log could not be written, and is not to be tried before its time.
@@ -174,7 +181,7 @@ impl<F: LogFiles> Log<F> {
     fn write(&mut self, now_ns: u64, must: bool, table: impl FnOnce(&mut Vec<u8>)) -> Result<Place, FileFault> {
         let mut first = Vec::new();
         let wanted = self.pending.len().max(self.failed_bytes);
-        if self.closed || u64::from(self.end) + wanted as u64 > self.capacity {
+        if self.closed || self.rotates || u64::from(self.end) + wanted as u64 > self.capacity {
             table(&mut first);
             self.begin_segment(first.len() + wanted)?;
         }
@@ -214,7 +221,13 @@ impl<F: LogFiles> Log<F> {
         if self.ready.is_some_and(|(_, capacity)| capacity < wanted) {
             self.ready.take().into_iter().for_each(|(number, _)| self.files.remove(number));
         }
-        self.make_ready(wanted)?;
+        if let Err(fault) = self.make_ready(wanted.max(self.segment_bytes)) {
+            let small = wanted + RESERVED_ROOM_BYTES;
+            if fault != FileFault::Full || !self.files.release_reserve(small) {
+                return Err(fault);
+            }
+            self.make_ready(small)?;
+        }
         let Some((number, capacity)) = self.ready else { return Err(FileFault::Full) };
         if self.safe < self.end {
             let last = self.segments.back().map_or(0, |segment| segment.number);
@@ -253,13 +266,12 @@ impl<F: LogFiles> Log<F> {
         self.capacity = capacity;
         (self.end, self.safe) = (FRONT as u32, FRONT as u32);
         (self.marks, self.marked) = (0, FRONT as u32);
-        self.closed = false;
+        (self.closed, self.rotates) = (false, false);
         Ok(())
     }
 
-    fn make_ready(&mut self, bytes: u64) -> Result<(), FileFault> {
+    fn make_ready(&mut self, capacity: u64) -> Result<(), FileFault> {
         if self.ready.is_none() {
-            let capacity = self.segment_bytes.max(bytes);
             self.highest += 1;
             self.files.create(self.highest, capacity).inspect_err(|_| self.files.remove(self.highest))?;
             self.ready = Some((self.highest, capacity));
@@ -273,7 +285,7 @@ impl<F: LogFiles> Log<F> {
     pub fn rest(&mut self, now_ns: u64) {
         let half_full = u64::from(self.end) > self.capacity / 2;
         if !self.closed && half_full && self.ready.is_none() && (self.scarce.is_none() || now_ns >= self.retry_ns) {
-            if let Err(fault) = self.make_ready(0) {
+            if let Err(fault) = self.make_ready(self.segment_bytes) {
                 self.scarce = Some(fault);
                 self.retry_ns = now_ns + RETRY_NS;
             }
@@ -351,9 +363,27 @@ impl<F: LogFiles> Log<F> {
         self.segments.len()
     }
 
-    /// The oldest segment, if there are others.
+    /// The oldest segment.
     pub fn oldest(&self) -> Option<u64> {
-        (self.segments.len() > 1).then(|| self.segments.front().map_or(0, |segment| segment.number))
+        self.segments.front().map(|segment| segment.number)
+    }
+
+    /// The segment before the newest `count`.
+    pub fn before_newest(&self, count: usize) -> Option<u64> {
+        self.segments.iter().rev().nth(count).map(|segment| segment.number)
+    }
+
+    /// Sets the size of future segments.
+    pub fn resize(&mut self, segment_bytes: u64) {
+        self.segment_bytes = segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX);
+    }
+
+    /// Has the next sync begin a segment that is created then. Returns the present one.
+    pub fn rotate(&mut self, now_ns: u64) -> u64 {
+        self.settle(now_ns);
+        self.ready.take().into_iter().for_each(|(number, _)| self.files.remove(number));
+        self.rotates = true;
+        self.before_newest(0).unwrap_or(0)
     }
 
     /// The last of the oldest segments that nobody wants any more.

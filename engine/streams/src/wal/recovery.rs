@@ -29,6 +29,11 @@ pub enum Seen<'a> {
         /// The first one behind them.
         to: u32,
     },
+    /// A segment was moved to quarantine.
+    Quarantined {
+        /// Which.
+        segment: u64,
+    },
     /// The unfinished end of the last writes: nobody relied on them.
     Cut {
         /// In this segment.
@@ -90,11 +95,17 @@ impl<F: LogFiles> Log<F> {
             let mut front = vec![0; FRONT];
             let read = files.read(number, 0, &mut front)?;
             front.truncate(read);
+            Title::check_version(&front).map_err(|why| FileFault::Broken(format!("WAL segment {number} {why}")))?;
             found.push((number, Title::read(&front, number), front));
         }
         let Some(id) = found.iter().rev().find_map(|(_, title, _)| title.as_ref().map(|title| title.log)) else {
             for (number, _, front) in found {
-                put_away(&mut files, number, front.iter().all(|&byte| byte == 0));
+                if front.iter().all(|&byte| byte == 0) {
+                    files.remove(number);
+                } else {
+                    files.quarantine(number, "its first bytes cannot be read");
+                    see(Seen::Quarantined { segment: number });
+                }
             }
             return Ok(Self::after(
                 files,
@@ -110,6 +121,7 @@ impl<F: LogFiles> Log<F> {
             let (number, title, front) = &found[at];
             if title.is_some_and(|title| title.log != id) {
                 files.quarantine(*number, "it belongs to another log");
+                see(Seen::Quarantined { segment: *number });
                 continue;
             }
             let next = found[at + 1..].iter().find_map(|(_, title, _)| title.filter(|title| title.before == *number));
@@ -134,14 +146,6 @@ impl<F: LogFiles> Log<F> {
             files.sync(*last)?;
         }
         Ok(Self::after(files, id, segment_bytes, &segments, end))
-    }
-}
-
-fn put_away<F: LogFiles>(files: &mut F, number: u64, blank: bool) {
-    if blank {
-        files.remove(number);
-    } else {
-        files.quarantine(number, "its first bytes cannot be read");
     }
 }
 

@@ -10,7 +10,7 @@ pub const CHUNK: usize = 4096;
 /// Where records begin.
 pub const FRONT: usize = 3 * CHUNK;
 
-const MAGIC: &[u8; 8] = b"nfwal 01";
+const MAGIC: &[u8; 8] = crate::formats::WAL.bytes;
 
 /// What a segment says of itself and of the one before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +37,13 @@ impl Title {
         let sum = Seal::new(self.log, self.segment).sum(0, &bytes);
         bytes.extend_from_slice(&sum.to_le_bytes());
         bytes
+    }
+
+    /// Refuses the front of a segment that has another format version.
+    pub fn check_version(front: &[u8]) -> Result<(), String> {
+        let seal = Seal::new(long(front, 8), long(front, 16));
+        crate::formats::WAL
+            .check(front, || front.get(..40).is_some_and(|title| seal.sum(0, title) == number(front, 40)))
     }
 
     /// Reads the front of segment `number`.

@@ -20,6 +20,7 @@ fn open(files: &MemoryFiles) -> (Log<MemoryFiles>, Found) {
         Seen::Record(record, _) => found.indexes.push(record.index),
         Seen::Damage { segment, from, to } => found.damaged.push((segment, from, to)),
         Seen::Cut { segment, from } => found.cut.push((segment, from)),
+        Seen::Quarantined { .. } => {}
     });
     (log.unwrap(), found)
 }

@@ -38,7 +38,7 @@ async def test_a_stream_rests_until_somebody_leads_it(heir: int, does: list[str]
     leaders.take(GROUP, ME, term=1)
     hosting = Hosting(
         MetaMachine(), Books({}), keeping, lifecycle=lifecycle, leaders=leaders, settled=unused, headed=unused,
-        catch_up=trio.lowlevel.checkpoint, log=Logger(lambda level, text: None),
+        catch_up=trio.lowlevel.checkpoint, leader_term=unused, log=Logger(lambda level, text: None),
     )  # fmt: skip
     with trio.move_on_after(2 * HAND_OVER_S):
         async with trio.open_nursery() as nursery:
@@ -65,7 +65,7 @@ async def test_who_leads_again_before_it_has_noticed_begins_anew(autojump_clock:
     unused: Any = None
     hosting = Hosting(
         machine, books, keeping, lifecycle=lifecycle, leaders=Leaders(ME), settled=unused, headed=noted("headed"),
-        catch_up=trio.lowlevel.checkpoint, log=Logger(lambda level, text: None),
+        catch_up=trio.lowlevel.checkpoint, leader_term=unused, log=Logger(lambda level, text: None),
     )  # fmt: skip
     async with trio.open_nursery() as nursery:
         await nursery.start(hosting.run)

@@ -29,11 +29,14 @@ async def test_streams_that_moved_away_or_ended_meanwhile_are_removed() -> None:
     async def remove(group: int) -> None:
         removed.append(group)
 
+    async def group_view(group):
+        return {"is_wanted": False}
+
     unused: Any = None
-    keeping: Any = SimpleNamespace(remove=remove)
+    keeping: Any = SimpleNamespace(remove=remove, group_view=group_view)
     hosting = Hosting(
         machine, Books({}), keeping, lifecycle=unused, leaders=Leaders(ME), settled=unused, headed=unused,
-        catch_up=trio.lowlevel.checkpoint, log=Logger(lambda level, text: None),
+        catch_up=trio.lowlevel.checkpoint, leader_term=unused, log=Logger(lambda level, text: None),
     )  # fmt: skip
     async with trio.open_nursery() as nursery:
         await nursery.start(hosting.run, [1, 2, 3])

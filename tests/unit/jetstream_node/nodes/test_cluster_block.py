@@ -25,7 +25,7 @@ AROUND = Surroundings(cluster="C1", system_account="$SYS", name_of=lambda number
 
 
 def other(node: int, **members: Any) -> dict[str, Any]:
-    return {"node": node, "lag": 0, "silent_ns": 5, "alive": True, **members}
+    return {"node": node, "lag": 0, "silent_ns": 5, "alive": True, "current": True, **members}
 
 
 def view(*others: dict[str, Any], leader: int = 1) -> dict[str, Any]:
@@ -33,7 +33,7 @@ def view(*others: dict[str, Any], leader: int = 1) -> dict[str, Any]:
 
 
 def test_the_leader_knows_how_the_others_are() -> None:
-    seen = view(other(3, alive=False, lag=500, silent_ns=7), other(2))
+    seen = view(other(3, alive=False, current=False, lag=500, silent_ns=7), other(2))
     block = cluster_block(AROUND, seen, group_name="S-R3F-x", since_ns=0)
     assert list(block) == [
         "name", "raft_group", "leader", "leader_since", "system_account", "traffic_account", "replicas",
@@ -52,7 +52,7 @@ def test_without_a_leader_everybody_is_listed() -> None:
 
 
 def test_monitoring_counts_the_nodes() -> None:
-    shown = meta_cluster(AROUND, view(other(2), other(3)), size=3)
+    shown = meta_cluster(AROUND, view(other(2), other(3)), nodes=[1, 2, 3])
     assert (shown["leader"], shown["cluster_size"], shown["quorum_needed"]) == ("n1", 3, 2)
 
 
