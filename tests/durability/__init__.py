@@ -1,0 +1,1 @@
+"""Data survives what operators do: new and full disks, lost quorums, upgrades."""

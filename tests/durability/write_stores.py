@@ -1,0 +1,57 @@
+"""Writes the fixtures of a format: `python -m tests.durability.write_stores RELEASED_NATSFLEET ARCHIVE.tar.xz`."""
+
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+
+import trio
+
+from tests.durability.operated import Operated
+from tests.kit.deployments import deployment
+from tests.kit.servers import ServerKind
+from tests.topology.layouts import Operator
+
+STORES = {"plain": (1, ""), "encrypted": (1, "key: fixture"), "cluster": (3, "")}
+
+
+async def write_streams(fleet, count, jetstream, options):
+    """Leaves 20 messages and a consumer in a checkpoint; one more message, an ack and a deletion are only in the WAL."""
+    cluster = Operated(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
+    await cluster.start(jetstream=jetstream).seed(num_replicas=count)
+    async with cluster.asker() as js:
+        await js.consumer("ORDERS", "worker")
+    cluster.stop(*cluster.names)
+    await cluster.start(jetstream=jetstream).serves()
+    async with cluster.asker() as js:
+        await js.pull("ORDERS", "worker")
+        await js.ack(await js.received())
+        await js.api("STREAM.MSG.DELETE.ORDERS", seq=2, no_erase=True)
+
+
+def write_resolver(fleet, options):
+    operator = Operator(fleet.folder)
+    fleet.start("n1", operator.config("n1"), **options)
+    fleet["n1"].wait_ready()
+    config = operator.config("n1", preload_app=False).replace(str(fleet.folder), "@STORE@")
+    (fleet.folder / "nats.conf").write_text(config)
+    Path(operator.login(operator.app)["user_credentials"]).rename(fleet.folder / "app.creds")
+
+
+async def main(release, target):
+    options = {"wrapper": ["sh", "-c", 'shift; exec "$0" "$@"', release]}
+    with tarfile.open(target, "w:xz") as archive:
+        for name in (*STORES, "resolver"):
+            with tempfile.TemporaryDirectory() as folder:
+                with deployment(ServerKind.OURS, Path(folder)) as fleet:
+                    certificates = set(fleet.folder.iterdir())
+                    if name in STORES:
+                        await write_streams(fleet, *STORES[name], options)
+                    else:
+                        write_resolver(fleet, options)
+                for path in sorted(set(fleet.folder.iterdir()) - certificates):
+                    archive.add(path, f"{name}/{path.name}")
+
+
+if __name__ == "__main__":
+    trio.run(main, *sys.argv[1:])
