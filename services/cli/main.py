@@ -56,9 +56,10 @@ def main(arguments: list[str] | None = None) -> int:
 
             return print_status(flags, temporary=os.environ.get("TMPDIR", "/tmp"))
         case "store":
-            from services.cli.store import run_store
+            from importlib import import_module
 
-            return run_store(flags)
+            # Loaded by name, as roles are: it needs the engine, and this process forks nothing afterwards.
+            return int(import_module("services.jetstream_node.store_command.app").run_store(flags))
         case "version" | "--version" | "-v":
             print(f"{PRODUCT} {PRODUCT_VERSION}, compatible with {SERVER_PROGRAM} {COMPATIBLE_RELEASE}")
             return 0
