@@ -128,6 +128,7 @@ class Assembly:
             unique_tag=settings.unique_tag, leaders=self.leaders,
         )  # fmt: skip
         self.nodes.begin = self._lead_all
+        self.nodes.on_admitted = self._add_missing_replicas
         self.nodes.on_new = self._watch_node
         self.nodes.on_conflict = self.hosting.suspend
         self._foundation = foundation
@@ -286,6 +287,11 @@ class Assembly:
             if "replicas" in cluster and leads == ("leader" in cluster):
                 name = consumer.name if consumer else ""
                 self._tell(account.number, about_leader(account.name, stream.name, cluster, consumer=name))
+
+    async def _add_missing_replicas(self) -> None:
+        if self.assigning.lacks_replicas():
+            async with self._turns:
+                await self.assigning.add_missing_replicas(now=self._now())
 
     async def _lead_all(self) -> None:
         """This node leads all others from now on."""

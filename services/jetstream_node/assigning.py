@@ -123,6 +123,23 @@ class Assigning:
             if peers:
                 await self.update(account, stream, stream.config, now=now, peers=peers)
 
+    def lacks_replicas(self) -> bool:
+        """Whether a node was removed from some stream without a replacement."""
+        return any(len(stream.row.peers) < stream.config["num_replicas"] for _, stream in self._books.by_group.values())
+
+    async def add_missing_replicas(self, *, now: str) -> None:
+        """Gives each stream as many of its missing replicas as can be placed."""
+        for account, stream in list(self._books.by_group.values()):
+            kept = stream.row.peers
+            for count in range(stream.config["num_replicas"], len(kept), -1):
+                try:
+                    peers = self.place({**stream.config, "num_replicas": count}, kept=kept)
+                except Refusal:
+                    continue
+                if set(peers) > set(kept):
+                    await self.update(account, stream, stream.config, now=now, peers=peers)
+                    break
+
     async def abandon_backups(self, start: int) -> None:
         """Removes streams that another start of a process was filling with a backup: it has lost the lead, or ended."""
         for account, stream in list(self._books.by_group.values()):

@@ -102,6 +102,9 @@ async def test_the_last_node_resumes_only_after_a_rescue(fleet):
         await follow("Remove a dead node", cluster, DEAD_NODE=name)
     await cluster.serves()
     await cluster.healthy()
+    for name in ("n2", "n3"):
+        await cluster.start(name).healthy()
+        assert (await get(fleet[name], "/jsz")).json()["messages"] == 21
 
 
 @pytest.mark.parametrize("key", ["", "secret"])

@@ -68,6 +68,8 @@ class Nodes:
         """Called with the number of a node at its first heartbeat."""
         self.begin: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         """What is to be done when this node begins to lead all others."""
+        self.on_admitted: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+        """Runs on the meta leader before a change of nodes takes effect, so before a new node can report health."""
         self.conflict = ""
         """Why JetStream is suspended: another meta group holds data."""
         self.on_conflict: Callable[[bool], None] = lambda is_suspended: None
@@ -260,6 +262,8 @@ class Nodes:
                 await self._streams.commit({"remove_node": {"number": number}})
             if not self._ordered:
                 await self.begin()
+            if machine.members_order > self._ordered:
+                await self.on_admitted()
         except Refusal:
             return  # another node leads now
         if machine.members_order > self._ordered:
