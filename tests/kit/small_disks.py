@@ -54,7 +54,8 @@ def _mounted(folder: Path, *arguments: str) -> Iterator[None]:
     try:
         yield
     finally:
-        _run("umount", str(folder))
+        # Threads of a killed server may still be closing their files.
+        _run("umount", "--lazy", str(folder))
 
 
 def _run(*command: str) -> None:
