@@ -21,7 +21,7 @@ from services.router.newcomers import Newcomer
 from services.router.reception import PLAIN, Reception
 from services.router.websocket.upgrade import Accepted, UpgradeKind, UpgradeRules
 from services.router.websocket.upgrade_loop import upgrade
-from services.shared.engine.layers import WebsocketLayer
+from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketLayer
 from services.shared.identity.errors import CertificateError
 from services.shared.records.record import record, replace
 from services.shared.runtime.tls import SecureStream, TlsError
@@ -115,7 +115,7 @@ class Porter:
         if isinstance(outcome, str):
             self._log.error(f"{newcomer.log_prefix} - websocket handshake error: {outcome}")
             return
-        websocket = _layer(outcome, message_bytes_max=self.entrance.max_payload_bytes)
+        websocket = _layer(outcome, max_payload_bytes=self.entrance.max_payload_bytes)
         layers = replace(layers, websocket=websocket, cookies=outcome.cookies, client_ip=outcome.client_ip)
         newcomer = self._reception.through(newcomer, layers)
         if outcome.kind is UpgradeKind.LEAFNODE:
@@ -152,11 +152,11 @@ class Porter:
         return opening
 
 
-def _layer(agreed: Accepted, *, message_bytes_max: int) -> WebsocketLayer:
+def _layer(agreed: Accepted, *, max_payload_bytes: int) -> WebsocketLayer:
     return WebsocketLayer(
         compress=agreed.compress,
         masked_input=not agreed.no_masking,
         frame_bytes_max=BROWSER_FRAME_BYTES if agreed.browser else None,
         fragment_compressed=agreed.fragment_compressed,
-        message_bytes_max=message_bytes_max,
+        message_bytes_max=LEAF_MESSAGE_BYTES_MAX if agreed.kind is UpgradeKind.LEAFNODE else max_payload_bytes,
     )

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import signal
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.clusters import PAIRS, client_of, pair_name, until_heard
-from tests.kit.crossing import messages_cross
+from tests.kit.crossing import messages_cross, payload
 from tests.kit.eventually import eventually
 from tests.kit.httpproxy import http_proxy
 from tests.kit.leaftransports import Transport, hub_and_leaf, hub_config, hub_url, transports
@@ -44,6 +45,22 @@ async def test_messages_cross_both_ways(kinds: Kinds, name: str, authority: Cert
         client_of(leaf) as below,
     ):
         await messages_cross(above, below)
+
+
+async def test_hub_accepts_a_compressed_websocket_message_above_max_payload(authority: CertificateAuthority) -> None:
+    """nats-server compresses all its pending output, protocol lines included, into one WebSocket message."""
+    transport = replace(transports(authority)["ws compressed"], hub="compression: off")
+    async with (
+        hub_and_leaf((ServerKind.OURS, ServerKind.REAL), transport) as (hub, leaf),
+        client_of(hub) as above,
+        client_of(leaf) as below,
+    ):
+        await above.subscribe("large", sid="5")
+        await until_heard(below, above, "ready")
+        for _ in range(3):
+            await below.publish("large", payload(1 << 20))
+        for _ in range(3):
+            assert (await above.expect_message()).payload == payload(1 << 20)
 
 
 @pairs

@@ -24,7 +24,7 @@ from services.shared.config.addresses import is_ip_address
 from services.shared.config.leaf_urls import LeafUrl, parse_leaf_url
 from services.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
 from services.shared.config.options.tls import TlsOptions
-from services.shared.engine.layers import WebsocketLayer, WebsocketSession
+from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketLayer, WebsocketSession
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.runtime.tls import (
     ByteStream,
@@ -34,9 +34,6 @@ from services.shared.runtime.tls import (
     build_tls_client,
     send_all,
 )
-
-MESSAGE_BYTES_MAX: Final = 64 << 20
-"""Hubs put in one compressed message what they have, whatever our limits for clients are."""
 
 _READ_BYTES: Final = 4096
 _PROXY_PORTS: Final = {"http": 80}
@@ -116,7 +113,7 @@ async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) ->
         raise NoWayError("websocket handshake failed: i/o timeout")
     layer = WebsocketLayer(
         compress=agreed.compress, masked_input=False, frame_bytes_max=None, fragment_compressed=True,
-        message_bytes_max=MESSAGE_BYTES_MAX,
+        message_bytes_max=LEAF_MESSAGE_BYTES_MAX,
     )  # fmt: skip
     seed = None if agreed.no_masking else int.from_bytes(os.urandom(8))
     stream.frame(WebsocketSession(layer.agreed, mask_seed=seed), answer.rest)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from services.shared.engine import _native
 from services.shared.records.record import record
@@ -12,6 +12,9 @@ S2Session: TypeAlias = _native.S2Session
 S2Error: TypeAlias = _native.S2Error
 WebsocketSession: TypeAlias = _native.WebsocketSession
 WebsocketError: TypeAlias = _native.WebsocketError
+
+LEAF_MESSAGE_BYTES_MAX: Final = 128 << 20
+"""The largest inflated WebSocket message on a leafnode connection: nats-server puts all pending output into one."""
 
 
 @record

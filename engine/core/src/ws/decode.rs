@@ -8,7 +8,7 @@ use super::mask::Mask;
 use super::outgoing::OutgoingMasks;
 use super::WsOptions;
 
-/// After this many inflated bytes `decode` returns at the next frame, so that a burst cannot fill memory.
+/// After this many inflated bytes `decode` returns, so that a burst cannot fill memory.
 pub const INFLATED_PAUSE_BYTES: usize = 1024 * 1024;
 
 /// Packed bytes unmasked at a time on their way to the inflater.
@@ -216,16 +216,15 @@ impl WsCodec {
     /// Passes on the part of the current data frame that is there.
     fn take_payload<'a>(&mut self, input: &'a [u8], flate: &mut Flate, out: &mut Vec<u8>) -> Result<&'a [u8], WsError> {
         let here = usize::try_from(self.frame_rest).unwrap_or(usize::MAX).min(input.len());
+        let here = if self.inflation.is_some() { here.min(PACKED_STEP) } else { here };
         let (payload, rest) = input.split_at(here);
         match &mut self.inflation {
             Some(inflation) => {
                 let mut step = [0; PACKED_STEP];
-                for packed in payload.chunks(PACKED_STEP) {
-                    let (clear, _) = step.split_at_mut(packed.len());
-                    clear.copy_from_slice(packed);
-                    self.mask.apply(clear);
-                    inflation.append(clear, self.options.message_bytes_max, out)?;
-                }
+                let (clear, _) = step.split_at_mut(here);
+                clear.copy_from_slice(payload);
+                self.mask.apply(clear);
+                inflation.append(clear, self.options.message_bytes_max, out)?;
             }
             None => self.mask.append(payload, out),
         }

@@ -9,7 +9,7 @@
 //! - `decode` takes everything it is given, except that it pauses after an explosive run of compressed messages. No
 //!   payload of an uncompressed frame is held back.
 //! - A connection between frames owns no heap memory. Compressor and idle inflaters belong to the thread ([`Flate`]).
-//! - One `decode` adds at most `input.len() + INFLATED_PAUSE_BYTES + message_bytes_max` bytes, give or take what one
+//! - One `decode` adds at most `input.len() + INFLATED_PAUSE_BYTES` bytes, give or take what one
 //!   step of the inflater overshoots.
 //!
 //! Absent on purpose: the HTTP upgrade (control plane), UTF-8 checks of text messages (NATS treats them as bytes), and
@@ -47,6 +47,6 @@ pub struct WsOptions {
     pub frame_bytes_max: Option<usize>,
     /// Whether a compressed message may span frames; Safari fails on those.
     pub fragment_compressed: bool,
-    /// Largest inflated size of one inbound compressed message: the server's `max_payload`.
+    /// Largest inflated size of one inbound compressed message: `max_payload` for a client, more for a leafnode.
     pub message_bytes_max: usize,
 }
