@@ -12,6 +12,7 @@ from services.jetstream_node.answers_loop import Answers
 from services.jetstream_node.api.cluster_calls import ClusterCalls
 from services.jetstream_node.api.consumer_calls import ConsumerCalls
 from services.jetstream_node.api.desk import Desk
+from services.jetstream_node.api.import_call import ImportCall
 from services.jetstream_node.api.rescue_call import RescueCall
 from services.jetstream_node.api.stream_calls import StreamCalls
 from services.jetstream_node.api_loop import REQUEST_TAG, ApiLoop
@@ -31,6 +32,7 @@ from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.meta.machine import Change, StreamRow
 from services.jetstream_node.nodes.cluster_block import Surroundings, meta_cluster
 from services.jetstream_node.nodes.hello import Hello
+from services.jetstream_node.nodes.maintenance import Maintenance
 from services.jetstream_node.nodes.nodes_loop import Nodes
 from services.jetstream_node.nodes.roster import Roster
 from services.jetstream_node.notes import Notes
@@ -39,6 +41,7 @@ from services.jetstream_node.showing import Showing
 from services.jetstream_node.streams_loop import StreamKeeping
 from services.jetstream_node.system_loop import SystemLoop
 from services.jetstream_node.views import jsz
+from services.jetstream_node.views.groupz import GroupReporter
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.operations import Incident
@@ -46,6 +49,7 @@ from services.shared.engine.streams import META, PACKET
 from services.shared.member.server_info import server_info
 from services.shared.records.record import replace
 from services.shared.runtime.role_plan import Identity
+from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
 
 HELLO_TAG: Final = 4 << 32
@@ -92,7 +96,8 @@ class Assembly:
         self.interest = InterestWatches(self.keeping)
         self.backups = Backups(
             self.keeping, publish=send, tell=tell, interest=self.interest,
-            start=self.keeping.origin,
+            # The directory of an encrypted store must not see plaintext.
+            start=self.keeping.origin, spool_directory=None if settings.encryption_key else foundation.directory,
         )  # fmt: skip
         self.lifecycle = Lifecycle(self.keeping, domain=domain, copying=self.copying, tell=tell)
         self.hosting = Hosting(
@@ -102,7 +107,7 @@ class Assembly:
         own = Hello(
             number=thread.me[0], life=thread.me[1], start=self.keeping.origin, name=name or identity.server_id,
             server_id=identity.server_id, cluster=cluster, domain=domain, tags=options.server_tags,
-            memory_bytes=foundation.memory_bytes, file_bytes=foundation.file_bytes,
+            memory_bytes=foundation.memory_bytes, file_bytes=foundation.file_bytes, store_format_max=STORE_FORMAT_MAX,
         )  # fmt: skip
         self.nodes = Nodes(
             thread, foundation.file, Roster(own), leaders=self.leaders, streams=self.streams, alone=alone,
@@ -153,7 +158,7 @@ class Assembly:
         )  # fmt: skip
         self.desk = Desk(
             self._stream_calls, self._consumer_calls, self._cluster_calls, colleagues=self.colleagues, domain=domain,
-            rescue=RescueCall(self.keeping, self.nodes, tell=tell, log=log), alone=alone,
+            rescue=RescueCall(self.keeping, self.nodes, tell=tell, log=log), imports=ImportCall(self.keeping), alone=alone,
         )  # fmt: skip
         self._responsibility = Responsibility(self.keeping, self.leaders, self.hosting, self.nodes)
         self.api = ApiLoop(
@@ -172,6 +177,8 @@ class Assembly:
             ),
             showing=showing, leaders=self.leaders, nodes=lambda: self.streams.machine.nodes,
             info=server_info(options, identity), health=self.health,
+            reporter=GroupReporter(self.keeping, self.streams.machine, self.nodes, self.leaders, self.health),
+            maintenance=Maintenance(self.streams.machine, self.nodes, self.leaders, self.hosting, self.colleagues),
         )  # fmt: skip
         self.notes = Notes(self.books, self.lifecycle, self.copying, tell=tell, log=log)
         self.follow(settings)
@@ -234,11 +241,18 @@ class Assembly:
 
     def take_entry(self, index: int, entry: dict[str, Any]) -> Change | None:
         """See `Listener`."""
-        return self.streams.take_entry(index, entry)
+        change = self.streams.take_entry(index, entry)
+        self._check_format()
+        return change
 
     def take_state(self, index: int, state: str) -> None:
         """See `Listener`."""
         self.streams.take_state(index, state)
+        self._check_format()
+
+    def _check_format(self) -> None:
+        if problem := self.streams.format_problem():
+            self.halt(f"Can't run JetStream: {problem}")
 
     def take_role(self, group: int, role: str, leader: int, term: int) -> None:
         """See `Listener`."""

@@ -16,6 +16,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from services.jetstream_node.accounts import Books
+from services.jetstream_node.backup.loading import load_batch
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.refusals import Refusal
@@ -50,8 +51,6 @@ class Errands:
                 return await self._keeping.order(group, order)
             case {"term": _}:
                 return {"term": (await self._keeping.group_view(group))["term"]}
-            case {"restore": _}:
-                return {"taken": await self._keeping.restore(group, data)}
         found = self._books.by_group.get(group)
         if found is None:
             raise Refusal(10059)
@@ -59,6 +58,8 @@ class Errands:
         match errand:
             case {"describe": {"now": now, "versions": versions}}:
                 return await self._showing.stream(stream, now=now, versions=versions)
+            case {"restore": _}:
+                return (await load_batch(self._keeping, stream, data))._asdict()
             case {"usage": _}:
                 state = (await self._keeping.view(group, {"info": {}}))["state"]
                 return {"bytes": state["bytes"], "consumers": len(stream.consumers)}

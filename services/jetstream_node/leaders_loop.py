@@ -27,6 +27,7 @@ class Leaders:
 
     def __init__(self, me: int) -> None:
         self.me = me
+        self.elections_won = 0
         self._leaders: dict[int, tuple[int, int]] = {}
         self._away: dict[int, int] = {}
         self._led: dict[int, int] = {}
@@ -40,6 +41,7 @@ class Leaders:
         before = self._leaders.get(group, (0, 0))[0]
         if before != leader:
             self._leaders[group] = leader, time.time_ns()
+            self.elections_won += leader == self.me and term > 1
             if before == self.me:
                 self._led[group] = time.time_ns()
                 self._hands_over.discard(group)

@@ -17,6 +17,7 @@ from services.jetstream_node.consumers.config import consumer_config, shown_cons
 from services.jetstream_node.copying.copying_loop import Copying
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
+from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.subjects import Wanted, of_consumer, of_stream
 from services.shared.engine.streams import GROUP_BITS, PUBLISH
 
@@ -24,7 +25,7 @@ from services.shared.engine.streams import GROUP_BITS, PUBLISH
 class Lifecycle:
     """Changes consumers in the books, and what the stream thread hears. `tell` publishes an advisory in an account."""
 
-    __slots__ = ("_domain", "_keeping", "_served", "_tell", "copying")
+    __slots__ = ("_domain", "_keeping", "_served", "_staged", "_tell", "copying")
 
     def __init__(
         self, keeping: Keeping, *, domain: str, copying: Copying, tell: Callable[[int, Advisory], None]
@@ -33,6 +34,7 @@ class Lifecycle:
         self._domain = domain
         self._tell = tell
         self._served: dict[int, tuple[Account, Stream, set[Wanted]]] = {}
+        self._staged: set[int] = set()
         self.copying = copying
 
     def tell(self, account: Account, advisory: Advisory) -> None:
@@ -50,6 +52,12 @@ class Lifecycle:
         }
         own = set(of_stream(account, stream, domain=self._domain))
         self._served[stream.group] = account, stream, own
+        if is_staged(stream.config):
+            self._staged.add(stream.group)
+        else:
+            self._listen(account, stream, own)
+
+    def _listen(self, account: Account, stream: Stream, own: set[Wanted]) -> None:
         wanted = sorted(own)
         for consumer in stream.consumers.values():
             wanted += self._wanted(account, stream, consumer)
@@ -77,6 +85,7 @@ class Lifecycle:
         """This node does not lead a stream any more, or it is `gone` for good."""
         account, stream, own = self._served.pop(group)
         self.copying.forget(group)
+        self._staged.discard(group)
         unwanted = sorted(own)
         for consumer in stream.consumers.values():
             self._forget_watch(consumer)
@@ -95,6 +104,10 @@ class Lifecycle:
         account, stream, before = self._served[group]
         after = set(of_stream(account, stream, domain=self._domain))
         self._served[group] = account, stream, after
+        if group in self._staged and not is_staged(stream.config):
+            self._staged.discard(group)
+            self._listen(account, stream, after)
+            return
         self._keeping.unsubscribe(sorted(before - after))
         self._keeping.subscribe(sorted(after - before))
         self.copying.follow(account, stream)
@@ -115,8 +128,9 @@ class Lifecycle:
             self._keeping.unsubscribe(self._wanted(account, stream, before))
             self._forget_watch(before)
         consumer = stream.consumers[name] = Consumer(name, config, created, view.get("watch", 0))
-        self._keeping.subscribe(self._wanted(account, stream, consumer))
-        self._watch(account, consumer)
+        if stream.group not in self._staged:
+            self._keeping.subscribe(self._wanted(account, stream, consumer))
+            self._watch(account, consumer)
         if before is None:
             self._tell(account.number, advisories.consumer_action(stream.name, name, "create"))
         return view

@@ -207,7 +207,8 @@ class Serving:
         info = self.router.info
         self.parts.health.is_lame_duck = info.lame_duck
         self.parts.nodes.announce()
-        if info.extends_hub and not self._extends_hub:
+        self.parts.nodes.may_bootstrap &= not info.joins_nats_server
+        if (info.extends_hub or info.joins_nats_server) and not self._extends_hub:
             self._extends_hub = True
             self._follow_api()
         # Under one supervisor both come as orders.
@@ -217,7 +218,7 @@ class Serving:
             self.channel.send(AskReload(ask_id=0))
 
     def _follow_api(self) -> None:
-        """Subscribes to the API of every account, unless the hub answers for this domain. Local streams are never hidden."""
+        """Subscribes to the API of every account, unless the hub or nats-server answers. Local streams are never hidden."""
         if not self._takes_requests:
             return
         defers = self._extends_hub and not self.parts.streams.machine.rows
@@ -226,7 +227,14 @@ class Serving:
             return
         self._defers_to_hub = self.parts.health.defers_to_hub = defers
         self.router.defer_to_hub(defers)
-        if defers:
+        if self.router.info.joins_nats_server and defers:
+            self.log.info("JetStream in this cluster is run by nats-server; this node stores no streams")
+        elif self.router.info.joins_nats_server:
+            self.log.error(
+                "This node has streams, and a nats-server in its cluster runs JetStream too. Clients see different streams "
+                "on each: separate the two, or give them different domains"
+            )
+        elif defers:
             self.log.info(f"Extending JetStream domain {self.settings.domain!r}: the hub answers API requests")
         else:
             self.log.error(

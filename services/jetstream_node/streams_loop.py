@@ -13,6 +13,7 @@ import trio
 
 from services.jetstream_node.meta.machine import StreamRow
 from services.jetstream_node.refusals import Refusal
+from services.jetstream_node.streams.staging import engine_config
 from services.jetstream_node.subjects import Wanted
 from services.shared.engine.operations import Incident, Operation
 from services.shared.engine.streams import StreamEvent, StreamThread, Who
@@ -153,7 +154,7 @@ class StreamKeeping:
             name=row.config["name"], account=self._number(row.account), group=row.group, origin=self.origin,
             domain=self._domain, ack_account="", seed=random.getrandbits(63), payload_bytes_max=self._payload_bytes_max,
         )  # fmt: skip
-        config = json.dumps(row.config)
+        config = json.dumps(engine_config(row.config))
         await self._ask(
             lambda ticket: self._thread.open_stream(who, config, ticket, birth=row.birth, nodes=row.hosts)
         )  # fmt: skip

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Final, TypeAlias
 
 from services.jetstream_node.accounts import Account, Consumer, Stream
+from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.streams import ACK, DIRECT_GET, FLOW, GROUP_BITS, PUBLISH, PULL
 
 API: Final = "$JS.API."
@@ -37,6 +38,8 @@ def api_prefixes(domain: str) -> tuple[str, ...]:
 
 def of_stream(account: Account, stream: Stream, *, domain: str) -> Iterator[Wanted]:
     """What a stream itself wants."""
+    if is_staged(stream.config):
+        return
     tag = stream.group << GROUP_BITS
     for subject in stream.config["subjects"]:
         yield account.number, subject, "", tag | PUBLISH

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+import msgspec
 import trio
 
 from services.jetstream_node.accounts import Account, Consumer, Stream
@@ -17,9 +18,11 @@ from services.jetstream_node.health_loop import Health
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.nodes.cluster_block import meta_cluster, stream_group
+from services.jetstream_node.nodes.maintenance import Maintenance, MaintenanceRequest
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.showing import Showing
 from services.jetstream_node.views import healthz, jsz, raftz
+from services.jetstream_node.views.groupz import GroupReporter, GroupzOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.forwarding import Event, Forwarding
 from services.shared.engine.operations import Counters
@@ -36,6 +39,7 @@ from services.shared.wire.json_text import compact
 TELL_S: Final = 1.0
 """How often routers hear of the figures, where these change."""
 _ACCOUNT_TOKEN: Final = 3
+_OWN_ENDPOINTS: Final = ("GROUPZ", "MAINTENANCE")
 
 
 class SystemLoop:
@@ -47,6 +51,7 @@ class SystemLoop:
     def __init__(
         self, engine: Forwarding, accounts: Mapping[int, Account], keeping: Keeping, *, standing: jsz.Standing,
         showing: Showing, leaders: Leaders, nodes: Callable[[], Collection[int]], info: ServerInfo, health: Health,
+        reporter: GroupReporter, maintenance: Maintenance,
     ) -> None:  # fmt: skip
         self._engine = engine
         self._accounts = accounts
@@ -56,6 +61,8 @@ class SystemLoop:
         self._leaders = leaders
         self._nodes = nodes
         self._health = health
+        self._reporter = reporter
+        self._maintenance = maintenance
         self._services = SystemServices(info, wall_ns=time.time_ns, next_message=itertools.count(1).__next__)
         self._subjects: list[tuple[str, str]] = []
 
@@ -79,6 +86,7 @@ class SystemLoop:
         self._services.info = replace(self._services.info, id=identity.server_id, name=identity.server_name)
         self._standing = replace(self._standing, server_id=identity.server_id)
         subjects = [(each, name) for name in STREAM_ENDPOINTS for each in server_subjects(identity.server_id, name)]
+        subjects += [(f"$SYS.REQ.SERVER.{identity.server_id}.{name}", name) for name in _OWN_ENDPOINTS]
         self._subjects = [*subjects, ("$SYS.REQ.ACCOUNT.*.JSZ", "ACCOUNT.JSZ")]
         for tag, (subject, _) in enumerate(self._subjects):
             self._engine.unsubscribe(tag)
@@ -92,12 +100,27 @@ class SystemLoop:
     async def _answer(self, event: Event) -> None:
         _, tag, number, _, subject, reply, header_bytes, message = event
         headers, body = message[:header_bytes], message[header_bytes:]
-        endpoint = await self._endpoint(self._subjects[tag][1], subject.decode(errors="replace"), body)
-        text = self._services.answer(endpoint, body)
+        name = self._subjects[tag][1]
+        text: bytes | None
+        if name in _OWN_ENDPOINTS:
+            text = await self._answer_own(name, body or b"{}")
+        else:
+            text = self._services.answer(await self._endpoint(name, subject.decode(errors="replace"), body), body)
         if text is None:
             return
         answer = encoded(text, request_headers=headers) if headers else {"headers": b"", "body": text}
         self._engine.publish([(number, reply, b"", len(answer["headers"]), answer["headers"] + answer["body"])])
+
+    async def _answer_own(self, name: str, body: bytes) -> bytes:
+        try:
+            if name == "MAINTENANCE":
+                return self._services.told(
+                    await self._maintenance.run(msgspec.json.decode(body, type=MaintenanceRequest))
+                )
+            report = await self._reporter.report(msgspec.json.decode(body, type=GroupzOptions))
+        except (Refusal, ValueError, RecursionError) as error:
+            return self._services.outcome(str(error))
+        return self._services.told(msgspec.to_builtins(report))
 
     async def _endpoint(self, name: str, subject: str, body: bytes) -> Endpoint:
         """Who answers, with all that has to be asked first."""

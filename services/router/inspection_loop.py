@@ -10,11 +10,13 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
+from services.router.account_reports import RELAY_TAG
 from services.router.admission.desk import Desk
 from services.router.admission.directory import Listener
 from services.router.closed_ring import ClosedRing
 from services.router.own_traffic import OwnTraffic
 from services.router.reload_requests import ReloadRequests
+from services.router.rules import clustered
 from services.router.system_events import Speaker, SystemEvents, is_event
 from services.router.system_events_loop import system_events_loop
 from services.router.system_requests import NO_SYSTEM_ACCOUNT, STATISTICS, SystemRequests
@@ -72,6 +74,7 @@ class Inspection:
         "peers",
         "requests",
         "ring",
+        "unreachable_routes",
     )  # fmt: skip
 
     def __init__(
@@ -95,6 +98,7 @@ class Inspection:
         self.peers: Callable[[], Sequence[Peer]] = tuple
         self.leafs: Callable[[], Sequence[LeafPeer]] = tuple
         self.clusters: Callable[[], RemoteClusters | None] = lambda: None
+        self.unreachable_routes: Callable[[], list[str]] = list
         self.ring = ClosedRing(plan.options.max_closed_clients)
         self._streams = b"{}"
         self._has_streams = plan.options.jetstream is not None and desk.rules.directory.system_account is not None
@@ -129,6 +133,8 @@ class Inspection:
         if name is not None:
             if is_first and self._has_streams:
                 self._own.subscribe(account=number, subject=JETSTREAM_STATS, tag=_STREAMS_TAG)
+            if clustered(self._plan.options) or self._plan.options.gateway is not None:
+                self.requests.relay.enable(number, inbox=f"$SYS._INBOX.{unique_id()}")
             self.events.leafs_of = lambda account: sum(peer.account == account for peer in self.leafs())
             self.events.open(number)
             if is_first:
@@ -179,6 +185,8 @@ class Inspection:
         """Somebody asks or tells something: a `deliver` event."""
         if event[1] == _STREAMS_TAG:
             self._streams = event[7][event[6] :]
+        elif event[1] == RELAY_TAG:
+            self.requests.relay.take(event)
         elif is_event(event[1]):
             self.events.take(event, now_ns=time.monotonic_ns())
         elif self._siblings is not None and self._nursery is not None:
@@ -246,7 +254,8 @@ class Inspection:
             server_id=self._plan.identity.server_id, engine=self._engine, desk=self._desk, numbers=self._numbers,
             ring=self.ring, wall_ns=time.time_ns, unique_id=unique_id, peers=self.peers, leafs=self.leafs,
             clusters=self.clusters, known=self.events.known.names, reload=self._reloads.begin,
-            profile=self._profile,
+            profile=self._profile, cluster_of=self.events.known.cluster_of,
+            unreachable_routes=lambda: self.unreachable_routes(),
             is_leaving=lambda: self.events.is_leaving,
             streams=lambda: json.loads(self._streams),
             siblings=tuple if self._siblings is None else self._siblings.counters,

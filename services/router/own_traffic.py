@@ -38,14 +38,14 @@ class OwnTraffic:
             self._log.trace(f"{PREFIX} [SUB {subject}  {tag}]")
         self._engine.subscribe(account=account, subject=subject.encode(), tag=tag)
 
-    def publish(self, *, account: int, subject: bytes, headers: bytes = b"", body: bytes) -> None:
-        """Publishes a message that wants no answer."""
+    def publish(self, *, account: int, subject: bytes, reply: bytes = b"", headers: bytes = b"", body: bytes) -> None:
+        """Publishes a message."""
         if self._options.trace_verbose:
             self._log.trace(f"{PREFIX} [PUB {subject.decode(errors='replace')}  {len(headers) + len(body)}]")
             shown = traced_payload(headers=headers, body=body, options=self._options)
             if shown:
                 self._log.trace(f"{PREFIX} {payload_text(shown)}")
-        self._engine.publish([(account, subject, b"", len(headers), headers + body)])
+        self._engine.publish([(account, subject, reply, len(headers), headers + body)])
 
 
 def traced_payload(*, headers: bytes, body: bytes, options: LogOptions) -> bytes:

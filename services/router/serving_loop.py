@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, assert_never
 
 import trio
 
+from services.router.admission.desk import Rules
 from services.router.admission.directory import Listener
 from services.router.admission.verdict import AwaitAccount, Undecided, Verdict
 from services.router.closed_ring import Closed
@@ -98,7 +99,7 @@ class Serving:
         self.plan = plan
         self.channel = channel
         self.log = foundation.log
-        self.compile = foundation.compile
+        self.compile = self._compile = foundation.compile
         self.templates = foundation.templates
         self.options = plan.options
         self.face = first_face(plan.options, plan.identity)
@@ -208,13 +209,27 @@ class Serving:
     def _link_roles(self, nursery: trio.Nursery) -> None:
         account = self.inspection.open(nursery)
         self.roles = OtherRoles(self.plan, self.channel, self.engine, account=account, log=self.log)
+        self.roles.on_api_forwarding = self._forward_api
+        self.inspection.unreachable_routes = self.roles.unreachable_routes
         if self.options.fleet.routers > 1:
             self.roles.join_siblings(nursery, self.inspection, self._cluster_changed)
         if self.roles.resolver is not None:
             self.roles.resolver.on_lookup_done = self._account_search().over
         self.inspection.requests.is_role = self.roles.links.is_role
+        self.inspection.requests.is_peer = lambda cid: any(links.prefix(cid) for links in self.sink.servers)
         self.sink.servers.append(self.roles.links)
         self.roles.links.start(nursery, fail=self._fail)
+
+    def _forward_api(self) -> None:
+        from services.router.rib.api_forwarding import with_api_forwarding
+
+        self.compile = lambda options, face: with_api_forwarding(self._compile(options, face), cluster=face.name)
+        self._apply(self.compile(self.options, self.face))
+
+    def _apply(self, rules: Rules) -> None:
+        Reloader(engine=self.engine, desk=self.desk, numbers=self.numbers, pick=random.sample, log=self.log).apply(
+            rules
+        )
 
     def _take(self, event: Event) -> None:
         if self.roles.resolver is None or not self.roles.resolver.take(event):
@@ -302,9 +317,7 @@ class Serving:
         self.log.debugs, self.log.traces = options.log.debug, options.log.trace
         self.own.follow(options.log)
         self.engine.configure(engine_limits(options, memory_bytes=memory_bytes()))
-        Reloader(
-            engine=self.engine, desk=self.desk, numbers=self.numbers, pick=random.sample, log=self.log
-        ).apply(rules)  # fmt: skip
+        self._apply(rules)
         self._follow_servers(layers)
         self.doors.change(porters)
         if self.leafs is not None and terms is not None:

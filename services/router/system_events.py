@@ -226,12 +226,12 @@ class SystemEvents:
     def take(self, event: Event, *, now_ns: int) -> None:
         """Another server told of itself: a `deliver` event."""
         _, tag, _, _, subject, _, header_bytes, body = event
-        server_id, name = server_of(subject, body[header_bytes:])
+        server_id, name, cluster = server_of(subject, body[header_bytes:])
         if not server_id:
             return
         if tag == _SHUTDOWN_TAG:
             self.known.gone(server_id)
-        elif self.known.heard(server_id, now_ns, name=name):
+        elif self.known.heard(server_id, now_ns, name=name, cluster=cluster):
             self.tell_statistics(now_ns=now_ns)
 
     # Inside.

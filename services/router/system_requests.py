@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from services.router.account_reports import ReportRelay
 from services.router.own_traffic import OwnTraffic
 from services.shared.engine.forwarding import Event
 from services.shared.member.accounts import AccountNumbers
@@ -30,7 +31,7 @@ NO_SYSTEM_ACCOUNT: Final = ""
 STATISTICS: Final = "STATSZ"
 FAILED: Final = b'{"error":{"code":503,"description":"internal error, see the log of the server"}}'
 
-ORDERS: Final = ("RELOAD", "KICK", "LDM", "SERVERZ", "WHYPERMISSION", "WHYDELIVERY")
+ORDERS: Final = ("RELOAD", "KICK", "LDM", "SERVERZ", "NODEZ", "WHYPERMISSION", "WHYDELIVERY")
 """What can only be asked of one server, by its id. SERVERZ names the other servers that it knows of."""
 OWN_REQUESTS: Final = (
     ("$SYS.REQ.USER.INFO", "USER.INFO"),
@@ -53,6 +54,7 @@ class _Request:
     headers: bytes
     body: bytes
     asker: Asker
+    is_from_account: bool
 
 
 def requests_of(server_id: str, *, streams_elsewhere: bool = False) -> tuple[tuple[str, str], ...]:
@@ -73,7 +75,19 @@ class SystemRequests:
     `on_nudge` is called when somebody asks for statistics and does not say where to: then everybody is told.
     """
 
-    __slots__ = ("_load", "_log", "_names", "_numbers", "_own", "_served", "_subjects", "is_role", "on_nudge")
+    __slots__ = (
+        "_load",
+        "_log",
+        "_names",
+        "_numbers",
+        "_own",
+        "_served",
+        "_subjects",
+        "is_peer",
+        "is_role",
+        "on_nudge",
+        "relay",
+    )
 
     def __init__(
         self, own: OwnTraffic, *, numbers: AccountNumbers, server_id: str, load: Callable[[], RouterEndpoints],
@@ -87,6 +101,9 @@ class SystemRequests:
         self.on_nudge: Callable[[], None] = lambda: None
         self.is_role: Callable[[int], bool] = lambda cid: False
         """Whether a connection is the node's monitor or resolver."""
+        self.is_peer: Callable[[int], bool] = lambda cid: False
+        """Whether a connection leads to another router or server that relays its own clients' requests."""
+        self.relay = ReportRelay(own, server_id=server_id)
         self._subjects = requests_of(server_id, streams_elsewhere=streams_elsewhere)
         self._names = [name for _, name in self._subjects]
 
@@ -108,7 +125,8 @@ class SystemRequests:
         """Answers one request: a `deliver` event. Without a reply subject there is nobody to answer."""
         request = self._read(event)
         if request.asker.reply:
-            self._reply(request, self.answer(request.endpoint, request.body, request.asker))
+            if self._accept(request):
+                self._reply(request, self.answer(request.endpoint, request.body, request.asker))
         elif request.endpoint == STATISTICS:
             self.on_nudge()
 
@@ -123,10 +141,22 @@ class SystemRequests:
                 await siblings.ask(Query())
             self.take(event)
             return
+        if not self._accept(request):
+            return
         merged = MergedRequest(request.endpoint, request.body)
         others = await siblings.ask(Query(endpoint=request.endpoint, account=request.asker.account, body=merged.body))
         own = self.answer(request.endpoint, merged.body, request.asker)
         self._reply(request, own and merged.merge(own, others))
+
+    def _accept(self, request: _Request) -> bool:
+        """Relays an account's report request. False for a request that reaches this node twice."""
+        if not request.is_from_account:
+            return not self.relay.is_from_this_node(request.asker.reply)
+        if self.is_peer(request.asker.cid):
+            return False
+        if request.endpoint.startswith("ACCOUNT."):
+            self.relay.send(request.endpoint.removeprefix("ACCOUNT."), request.asker, request.body)
+        return True
 
     def answer(self, endpoint: str, body: bytes, asker: Asker) -> bytes:
         """This router's answer; empty if the request is not meant for it."""
@@ -154,4 +184,10 @@ class SystemRequests:
         elif (name := self._names[tag]).startswith("ACCOUNT."):
             of_account = subject.decode(errors="replace").split(".")[_ACCOUNT_TOKEN]
         asker = Asker(cid=sender, account=of_account, is_trusted=self.is_role(sender), number=account, reply=reply)
-        return _Request(endpoint=name, headers=message[:header_bytes], body=message[header_bytes:], asker=asker)
+        return _Request(
+            endpoint=name,
+            headers=message[:header_bytes],
+            body=message[header_bytes:],
+            asker=asker,
+            is_from_account=tag >= _OWN_TAGS,
+        )

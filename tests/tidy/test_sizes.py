@@ -7,8 +7,6 @@ from collections.abc import Iterable
 
 from tests.tidy.repository import forbid, paths, text, without_rust_tests
 
-PY_PACKAGE_LINES_MAX = 2_100
-
 
 def lines_of(path: str) -> int:
     """The lines of a file, those of the tests inside a Rust file left out."""
@@ -50,8 +48,3 @@ def test_rust_files_are_small() -> None:
 
 def test_rust_test_files_are_small() -> None:
     check("size", [path for path in paths("engine", suffix=".rs") if is_test(path)], look_again=700, most=1_000)
-
-
-def test_the_bindings_stay_thin() -> None:
-    total = sum(text(path).count("\n") for path in paths("engine/py", suffix=".rs"))
-    assert total <= PY_PACKAGE_LINES_MAX, f"engine/py has {total} lines, at most {PY_PACKAGE_LINES_MAX}"

@@ -4,6 +4,7 @@
 // Tuples are what crosses the edge; `services/shared/engine` gives their members names.
 #![allow(clippy::type_complexity)]
 
+mod backup;
 mod engine;
 mod events;
 mod framing;
@@ -33,6 +34,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<streams::Streams>()?;
     module.add_class::<offline::OfflineStore>()?;
     module.add_function(wrap_pyfunction!(permit::is_reserved_subject, module)?)?;
+    backup::register(module)?;
     framing::register(module)?;
     s2::register(module)?;
     tls::register(module)?;

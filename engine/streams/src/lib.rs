@@ -3,6 +3,7 @@
 //! Nothing here opens a file or a socket, starts a thread or reads a clock. Time comes in as an argument, storage through traits.
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod consumer;
 pub mod entry;
 pub mod formats;

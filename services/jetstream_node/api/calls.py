@@ -27,6 +27,7 @@ BY_STREAM: Final = {
     "STREAM.MSG.GET.*": "stream_msg_get_response",
     "STREAM.MSG.DELETE.*": "stream_msg_delete_response",
     "STREAM.SNAPSHOT.*": "stream_snapshot_response",
+    "STREAM.IMPORT.*": "stream_import_response",
     "STREAM.LEADER.STEPDOWN.*": "stream_leader_stepdown_response",
     "CONSUMER.CREATE.>": "consumer_create_response",
     "CONSUMER.DURABLE.CREATE.*.*": "consumer_create_response",

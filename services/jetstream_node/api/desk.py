@@ -10,6 +10,7 @@ from services.jetstream_node.accounts import Account, limits_shown
 from services.jetstream_node.api.calls import BY_META, BY_STREAM, CLUSTERED, OF_SYSTEM, REFUSED
 from services.jetstream_node.api.cluster_calls import ClusterCalls
 from services.jetstream_node.api.consumer_calls import ConsumerCalls
+from services.jetstream_node.api.import_call import ImportCall
 from services.jetstream_node.api.request import Payload, Request
 from services.jetstream_node.api.rescue_call import RescueCall
 from services.jetstream_node.api.stream_calls import StreamCalls
@@ -43,11 +44,11 @@ _SILENT: Final = ("CONSUMER.RESET.*.*",)
 """What is not answered where the consumer is missing."""
 _WITH_IDENTITY: Final = ("CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.*.*", "CONSUMER.RESET.*.*")
 """What servers ask that copy a stream."""
-_UNCOUNTED: Final = ("STREAM.MSG.GET.*", "CONSUMER.RESET.*.*")
+_UNCOUNTED: Final = ("STREAM.MSG.GET.*", "CONSUMER.RESET.*.*", "STREAM.IMPORT.*")
 """What is counted only where it is refused."""
 CHANGES: Final = (
     "STREAM.CREATE", "STREAM.UPDATE", "STREAM.DELETE", "STREAM.PURGE", "STREAM.MSG.DELETE", "STREAM.RESTORE",
-    "STREAM.PEER", "STREAM.CANCEL_MOVE",
+    "STREAM.PEER", "STREAM.CANCEL_MOVE", "STREAM.IMPORT",
     "CONSUMER.CREATE", "CONSUMER.DURABLE", "CONSUMER.DELETE", "CONSUMER.PAUSE", "CONSUMER.UNPIN", "CONSUMER.RESET",
 )  # fmt: skip
 """How requests begin that change a stream: for each stream they are carried out one after another."""
@@ -98,7 +99,7 @@ class Desk:
 
     def __init__(
         self, streams: StreamCalls, consumers: ConsumerCalls, cluster: ClusterCalls, *, colleagues: Colleagues,
-        rescue: RescueCall, domain: str, alone: bool,
+        rescue: RescueCall, imports: ImportCall, domain: str, alone: bool,
     ) -> None:  # fmt: skip
         self._colleagues = colleagues
         self._domain = domain
@@ -116,6 +117,7 @@ class Desk:
             "STREAM.MSG.DELETE.*": streams.delete_message,
             "STREAM.SNAPSHOT.*": streams.snapshot,
             "STREAM.RESTORE.*": streams.restore,
+            "STREAM.IMPORT.*": imports.handle,
             "CONSUMER.CREATE.>": consumers.create,
             "CONSUMER.DURABLE.CREATE.*.*": consumers.create_durable,
             "CONSUMER.NAMES.*": consumers.names,

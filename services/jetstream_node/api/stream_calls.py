@@ -261,16 +261,16 @@ class StreamCalls:
         self._capacity.check_stream(account, config)
 
         async def fill(spool: IO[bytes]) -> bytes:
-            return await self._fill(account, config, spool, now=request.now)
+            return await self._fill(account, config, spool, state=given.get("state"), now=request.now)
 
         return {"deliver_subject": self._backups.receive(account, config["name"], fill)}
 
-    async def _fill(self, account: Account, config: Config, spool: IO[bytes], *, now: str) -> bytes:
+    async def _fill(self, account: Account, config: Config, spool: IO[bytes], *, state: object, now: str) -> bytes:
         """Makes a stream of a backup that has come; the answer to its last piece."""
         try:
             stream = await self._assigning.create(account, config, created=now, filling=self._backups.start)
             try:
-                await self._put(stream, spool, now=now)
+                await self._put(stream, spool, state=state, now=now)
                 await self._assigning.filled(account, stream)
             except Refusal:
                 await self._assigning.delete(account, stream)
@@ -280,14 +280,13 @@ class StreamCalls:
             answer = {"error": refusal.members()}
         return compact({"type": "io.nats.jetstream.api.v1.stream_create_response", **answer})
 
-    async def _put(self, stream: Stream, spool: IO[bytes], *, now: str) -> None:
+    async def _put(self, stream: Stream, spool: IO[bytes], *, state: object, now: str) -> None:
         """Puts messages and consumers of a backup into a stream, wherever it is led."""
 
-        async def store(entries: bytes) -> int:
-            taken: int = (await self._colleagues.of_leader(stream.group, {"restore": {}}, data=entries))["taken"]
-            return taken
+        async def store(entries: bytes) -> None:
+            await self._colleagues.of_leader(stream.group, {"restore": {}}, data=entries)
 
-        for order in restoring_orders(await self._backups.fill(store, spool), now=now):
+        for order in restoring_orders(await self._backups.fill(store, spool, state), now=now):
             await self._colleagues.of_leader(stream.group, {"order": order})
 
 

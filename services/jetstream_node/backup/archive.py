@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final, NamedTuple
 
 from services.shared.records.record import record
 
@@ -12,6 +14,14 @@ STATE: Final = "state.json"
 CONSUMERS: Final = "consumers/"
 _MORE: Final = 0x80
 _BITS: Final = 7
+_VARINT_BITS_MAX: Final = 64
+
+
+class Varint(NamedTuple):
+    """A number and the offset after it."""
+
+    value: int
+    end: int
 
 
 @record
@@ -24,11 +34,11 @@ class Entry:
     size: int
 
 
-def entry(name: str, payload: bytes, *, seq: int = 0) -> bytes:
-    """An entry without time and headers."""
+def entry(name: str, payload: bytes, *, seq: int = 0, time_ns: int = 0, headers: bytes = b"") -> bytes:
+    """Encodes an entry. The name of a message is its subject."""
     title = name.encode()
-    numbers = (len(title), 0, seq, 0, len(payload))
-    return b"".join(map(_number, numbers)) + title + payload
+    numbers = (len(title), time_ns << 1 ^ time_ns >> 63, seq, len(headers), len(payload))
+    return b"".join(map(_number, numbers)) + title + headers + payload
 
 
 def _number(number: int) -> bytes:
@@ -40,22 +50,26 @@ def _number(number: int) -> bytes:
     return bytes(encoded)
 
 
+def varints(data: bytes | bytearray) -> Iterator[Varint]:
+    """Reads unsigned varints until the data ends. Raises ValueError for one above 64 bits."""
+    number = shift = 0
+    for end, byte in enumerate(data, 1):
+        number |= (byte & (_MORE - 1)) << shift
+        shift += _BITS
+        if byte < _MORE:
+            yield Varint(number, end)
+            number = shift = 0
+        elif shift > _VARINT_BITS_MAX:
+            raise ValueError("a number in the archive is too long")
+
+
 def read_entry(data: bytes | bytearray) -> Entry | None:
-    """The entry at the front, or None when it is not there as a whole."""
-    numbers, at = [], 0
-    for _ in range(len(END)):
-        number = shift = 0
-        while True:
-            if at >= len(data):
-                return None
-            byte = data[at]
-            at += 1
-            number |= (byte & (_MORE - 1)) << shift
-            shift += _BITS
-            if byte < _MORE:
-                break
-        numbers.append(number)
-    name_bytes, _, seq, header_bytes, payload_bytes = numbers
+    """The entry at the front, or None if it is incomplete."""
+    header = list(islice(varints(data), len(END)))
+    if len(header) < len(END):
+        return None
+    name_bytes, _, seq, header_bytes, payload_bytes = (number.value for number in header)
+    at = header[-1].end
     end = at + name_bytes + header_bytes + payload_bytes
     if end > len(data):
         return None

@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import json
 import random
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import IO, Any, Final
 
+import msgspec
 import trio
 
 from services.jetstream_node.accounts import Account, Stream
 from services.jetstream_node.advisories import Advisory, about_backup
-from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, entry, read_entry
-from services.jetstream_node.backup.consumers import archive_head
+from services.jetstream_node.backup.archive import END, entry
+from services.jetstream_node.backup.consumers import SavedConsumer, archive_head
+from services.jetstream_node.backup.reader import StreamBounds, batches, open_backup
 from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.subjects import Wanted
 from services.shared.engine.forwarding import Event
-from services.shared.engine.layers import S2Error, S2Session
+from services.shared.engine.layers import S2Session
 from services.shared.wire.times import rfc3339
 
 BACKUP_TAG: Final = 3 << 32
@@ -46,12 +47,13 @@ class Backups:
 
     def __init__(
         self, keeping: Keeping, *, publish: Publish, tell: Callable[[int, Advisory], None],
-        interest: InterestWatches, start: int,
+        interest: InterestWatches, start: int, spool_directory: str | None,
     ) -> None:  # fmt: skip
         self._keeping = keeping
         self._publish = publish
         self._interest = interest
         self._tell = tell
+        self._spool_directory = spool_directory
         self.start = start
         """No other start of a process has it: a backup that one was putting into a stream ends with it."""
         self._under_way: dict[str, trio.MemorySendChannel[Event]] = {}
@@ -139,7 +141,7 @@ class Backups:
     async def _archive(self, stream: Stream, state: dict[str, Any], *, consumers: bool) -> AsyncIterator[bytes]:
         """The compressed archive, part by part."""
         packer = S2Session("s2_fast")
-        views = (await self._keeping.view(stream.group, {"consumers": {}}))["consumers"] if consumers else []
+        views = (await self._keeping.view(stream.group, {"states": {}}))["consumers"] if consumers else []
         yield packer.pack(archive_head(state, views))
         following, last = state["first_seq"], state["last_seq"]
         while following and state["messages"]:
@@ -176,7 +178,7 @@ class Backups:
         """Ends when everything has come, or nothing comes any more; how many bytes there were."""
         account = wanted[0][0]
         try:
-            with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES) as spool:
+            with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES, dir=self._spool_directory) as spool:
                 while True:
                     with trio.move_on_after(PATIENCE_S) as patience:
                         event = await pieces.receive()
@@ -191,46 +193,29 @@ class Backups:
                 spool.seek(0)
                 self._publish(account, event[5], b"", 0, await fill(spool))
                 return size
+        except OSError as error:
+            text = f"-ERR 'restore failed: cannot write a temporary file: {error.strerror}'"
+            self._publish(account, event[5], b"", 0, text.encode())
+            return 0
         finally:
             del self._under_way[token]
             self._keeping.unsubscribe(wanted)
 
-    async def fill(self, store: Callable[[bytes], Awaitable[int]], spool: IO[bytes]) -> dict[str, dict[str, Any]]:
-        """Stores the messages of an archive, and returns its consumers. Raises Refusal.
-
-        `store` takes entries one after another, and says how many bytes were whole ones.
-        """
-        reader, plain = S2Session("s2_fast"), bytearray()
-        heads: dict[str, dict[str, Any]] = {}
-        begun = False
-        while piece := spool.read(PIECE_BYTES):
-            try:
-                plain += reader.receive(piece)
-                while reader.has_more:
-                    plain += reader.receive(b"")
-            except S2Error as error:
-                raise _failed(f"s2: {error}") from None
-            if not begun:
-                if not plain.startswith(MAGIC):
-                    raise _failed("the archive has a form that is not supported yet")
-                del plain[: len(MAGIC)]
-                begun = True
-            while (found := read_entry(plain)) is not None:
-                if found.seq:
-                    del plain[: await store(bytes(plain))]
-                    continue
-                if not found.name:
-                    last = heads.get(STATE, {}).get("last_seq", 0)
-                    if last:
-                        await store(entry("", b"", seq=last))
-                    return {name.removeprefix(CONSUMERS): about for name, about in heads.items() if name != STATE}
-                heads[found.name] = json.loads(found.payload)
-                del plain[: found.size]
-        raise _failed("unexpected EOF")
-
-
-def _failed(why: str) -> Refusal:
-    return Refusal(10062, f"restore failed: {why}", code=500)
+    async def fill(
+        self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object
+    ) -> dict[str, SavedConsumer]:
+        """Passes the messages of a backup to `store`, and returns its consumers. `state` is the request's. Raises
+        Refusal."""
+        try:
+            backup = await trio.to_thread.run_sync(open_backup, spool, msgspec.convert(state or {}, StreamBounds))
+            reader = batches(backup.data)
+            while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
+                await store(batch.entries)
+        except (ValueError, OSError, RecursionError) as error:
+            raise Refusal(10062, f"restore failed: {error}") from None
+        if backup.last_seq:
+            await store(entry("", b"", seq=backup.last_seq))
+        return backup.consumers
 
 
 def _draw() -> str:

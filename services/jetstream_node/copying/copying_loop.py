@@ -19,6 +19,7 @@ from services.jetstream_node.copying.identity import learnt_identity
 from services.jetstream_node.copying.plan import Order, order_of, shown_copy, sources_of
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
+from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.streams import COPY, GROUP_BITS
 
 ANSWER_S: Final = 30.0
@@ -73,7 +74,7 @@ class Copying:
         """A stream came, or its configuration changed."""
         self.forget(stream.group)
         sources = sources_of(stream.config)
-        if not sources:
+        if not sources or is_staged(stream.config):
             return
         links = self._links[stream.group] = [_Link() for _ in sources]
         for at, source in enumerate(sources):

@@ -17,6 +17,7 @@ from services.jetstream_node.lifecycle import Lifecycle
 from services.jetstream_node.meta.machine import Change, MetaMachine, StreamRow
 from services.jetstream_node.refusals import UNUSABLE, Refusal
 from services.jetstream_node.signals_loop import Signals
+from services.jetstream_node.streams.staging import engine_config
 from services.shared.engine.operations import Assign, Quarantine, epoch
 from services.shared.telemetry.log import Logger
 
@@ -244,7 +245,7 @@ class Hosting:
             case Step.OPEN:
                 await self._open(here, row)
             case Step.CONFIGURE:
-                await self._keeping.order(group, {"update": row.config})
+                await self._keeping.order(group, {"update": engine_config(row.config)})
                 here.version = row.version
                 self._lifecycle.reconfigure(group)
             case Step.SERVE:

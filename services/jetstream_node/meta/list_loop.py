@@ -15,6 +15,7 @@ from services.jetstream_node.signals_loop import Signals
 from services.jetstream_node.streams_loop import StreamKeeping
 from services.shared.engine.operations import SetRemoved
 from services.shared.runtime.durable_file import DamagedFileError, read_durable, set_aside, sync_folder, write_durably
+from services.shared.telemetry.release import STORE_FORMAT_MAX
 
 ENTRIES_MAX: Final = 256
 """Entries after which the list is written down."""
@@ -62,11 +63,22 @@ class StreamList:
             warn(f"JetStream: {damage}. The list of streams comes again from other nodes; the file is in {aside}")
         if text is not None:
             self.machine.restore(self._keys.reveal(text))
+            if problem := self.format_problem():
+                raise ValueError(problem)
             self._stored = self.machine.applied
         self._keeping.stored(self._stored, self.machine.snapshot())
         self._share_removed()
         for row in self.machine.rows.values():
             self._follow(Change(None, row))
+
+    def format_problem(self) -> str:
+        """Why this build may not run in the cluster; empty if it may."""
+        if self.machine.store_format <= STORE_FORMAT_MAX:
+            return ""
+        return (
+            f"the cluster was finalized at format version {self.machine.store_format}, "
+            f"but this release reads only up to {STORE_FORMAT_MAX}; upgrade this node"
+        )
 
     def store(self) -> None:
         """Writes the list down, so that the log need not have it."""

@@ -11,6 +11,7 @@ An entry is a JSON object with one member beside `by`, which names who proposed 
     {"remove_node": {"number"}}
     {"nothing": {}}     a barrier: a node that has applied it has applied everything before
     {"nothing": {"epoch"}}     the meta group has recovered: group numbers that lost entries may have used are skipped
+    {"nothing": {"store_format"}}     the operator has finalized an upgrade
 
 The number of the entry that names other peers is the order to move. Until that is settled both the old and the new ones
 have the stream, and what it was before is remembered, so that the move can be called off.
@@ -91,7 +92,18 @@ class Change:
 class MetaMachine:
     """The state after entry number `applied`. No group is ever used twice."""
 
-    __slots__ = ("_next_group", "_skipped", "applied", "by_group", "epoch", "members_order", "nodes", "removed", "rows")
+    __slots__ = (
+        "_next_group",
+        "_skipped",
+        "applied",
+        "by_group",
+        "epoch",
+        "members_order",
+        "nodes",
+        "removed",
+        "rows",
+        "store_format",
+    )
 
     def __init__(self) -> None:
         self.rows: dict[tuple[str, str], StreamRow] = {}
@@ -104,6 +116,8 @@ class MetaMachine:
         self.applied = 0
         self._next_group = FIRST_GROUP
         self.epoch = 0
+        self.store_format = 1
+        """The newest stored format that nodes may write."""
         self._skipped: list[int] = []
         """The first number of each skipped range."""
 
@@ -144,6 +158,9 @@ class MetaMachine:
                 self.epoch = epoch
                 self._skipped.append(self._next_group)
                 self._next_group += SKIPPED_GROUPS
+                return None
+            case {"nothing": {"store_format": store_format}}:
+                self.store_format = max(self.store_format, store_format)
                 return None
             case {"nothing": _}:
                 return None
@@ -201,6 +218,7 @@ class MetaMachine:
                 "removed": list(self.removed.items()),
                 "members_order": self.members_order,
                 "epoch": self.epoch,
+                "store_format": self.store_format,
                 "skipped": self._skipped,
             }
         )
@@ -219,6 +237,7 @@ class MetaMachine:
         }
         self.removed = dict(state.get("removed", ()))
         self.members_order = state.get("members_order", 0)
+        self.store_format = state.get("store_format", 1)
         self.epoch, self._skipped = state.get("epoch", 0), state.get("skipped", [])
 
 

@@ -38,6 +38,7 @@ class Hello:
     meta_id: int = 0
     has_data: bool = False
     protocol: int = CLUSTER_PROTOCOL
+    store_format_max: int = 1
 
     @property
     def peer(self) -> tuple[int, int]:

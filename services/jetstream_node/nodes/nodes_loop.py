@@ -75,6 +75,7 @@ class Nodes:
         self.on_conflict: Callable[[bool], None] = lambda is_suspended: None
         self.rejoin: Callable[[str], Awaitable[None]] = lambda reason: trio.lowlevel.checkpoint()
         """Has this node drop its meta replica and join again."""
+        self.may_bootstrap = True
         self.has_diverged = False
         """The meta group has recovered without entries that this node holds."""
 
@@ -96,7 +97,7 @@ class Nodes:
                 self._found()
             if self._leaders.is_me(META):
                 await self._admit()
-            if not self._belongs and not warned and trio.current_time() > since + LONG_S:
+            if self.may_bootstrap and not self._belongs and not warned and trio.current_time() > since + LONG_S:
                 warned = True
                 self._log.warn(f"Waiting for a majority of {self._expected()} JetStream nodes to form the meta group")
             with trio.move_on_after(SAY_S):
@@ -228,6 +229,8 @@ class Nodes:
             if not self._file.promise.heard:
                 # Whatever the log may lose one day, this node never makes another group.
                 self._file.keep(replace(self._file.promise, heard=True))
+            return
+        if not self.may_bootstrap:
             return
         heard = {
             number: Word(hello.follows, hello.knows)

@@ -126,7 +126,7 @@ def _export(store: StoppedStore, copy: Copy, target: Path) -> None:
     folder = target / _file_name(owner) / _file_name(info["config"]["name"])
     folder.mkdir(parents=True, mode=0o700)
     with (folder / "stream.tar.s2").open("wb") as archive:
-        archive.write(packer.pack(archive_head(info["state"], store.view("consumers")["consumers"])))
+        archive.write(packer.pack(archive_head(info["state"], store.view("states")["consumers"])))
         archive.writelines(map(packer.pack, _read(store)))
         archive.write(packer.pack(END))
     # Written last: an interrupted export cannot be restored by mistake.

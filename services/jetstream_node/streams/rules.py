@@ -16,6 +16,7 @@ from services.jetstream_node.configs import (
 )
 from services.jetstream_node.copying.rules import check_copies, check_update
 from services.jetstream_node.refusals import Refusal, invalid_stream, not_built
+from services.jetstream_node.streams.staging import STAGED_KEY, is_staged
 from services.jetstream_node.subjects import SUBJECT_BYTES_MAX, is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
@@ -213,6 +214,8 @@ def updated(old: Config, new: Config) -> Config:
     if new["name"] != old["name"]:
         raise invalid_stream("stream configuration name must match original")
     check_update(old, new)
+    if is_staged(new) and not is_staged(old):
+        raise invalid_stream(f"stream configuration update can not add the metadata key {STAGED_KEY}")
     if new["storage"] != old["storage"]:
         raise invalid_stream("stream configuration update can not change storage type")
     if new["retention"] != old["retention"] and "workqueue" in (new["retention"], old["retention"]):

@@ -18,7 +18,7 @@ from services.shared.identity.errors import NameSyntaxError
 from services.shared.identity.passwords import is_bcrypt
 from services.shared.identity.permissions import UNLIMITED, Permissions
 from services.shared.member.accounts import GLOBAL_ACCOUNT, system_account
-from services.shared.records.record import field, record
+from services.shared.records.record import field, record, replace
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
@@ -176,6 +176,8 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> Directory:
     `synthetic_secret`: 8 random base62 characters that stay the same for the life of the process. They name the user
     that anonymous clients become when nothing but a system account is configured (reference: security 1.8).
     """
+    if token := options.fleet.client_token:
+        options = replace(options, authorization=replace(options.authorization, token=token))
     system = system_account(options)
     accounts = {account.name: account for account in _accounts(options, system=system)}
     if system is not None and system not in accounts:

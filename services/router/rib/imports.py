@@ -52,6 +52,8 @@ class AccountImports:
 
     streams: tuple[ImportedStream, ...] = ()
     services: tuple[ImportedService, ...] = ()
+    cluster: str = ""
+    """Named in `Nats-Request-Info`, if set. nats-server places a new stream in the cluster of the request."""
 
     @property
     def shares(self) -> bool:
@@ -114,11 +116,16 @@ def install_imports(
         return
     from services.shared.wire.json_text import compact  # Only nodes with imports pay for it.
 
+    def requester(name: str) -> bytes:
+        """The JSON text that follows `"acc":` in the header."""
+        cluster = after.get(name, NOTHING).cluster
+        return compact(name) + (b',"cluster":' + compact(cluster) if cluster else b"")
+
     changes = [
         (
             numbers.number(name),
             compile_imports(
-                name=compact(name),
+                name=requester(name),
                 server=compact(server_name),
                 streams=[
                     (numbers.number(stream.exporter), stream.subject.encode(), stream.to.encode(), stream.allow_trace)

@@ -46,6 +46,10 @@ class JetStreamLink:
         """The hub offers its streams to this node."""
         self._update(replace(self._info, extends_hub=True))
 
+    def join_nats_server(self) -> None:
+        """nats-server runs JetStream in this cluster."""
+        self._update(replace(self._info, joins_nats_server=True))
+
     def enter_lame_duck(self) -> None:
         """The router is moving its clients away."""
         self._update(replace(self._info, lame_duck=True))

@@ -37,6 +37,9 @@ class OtherRoles:
         self._cluster: MeshLoops | None = None
         self._domain: SharedDomain | None = None
         self._defers_to_hub = False
+        self._joins_nats_server = False
+        self.on_api_forwarding: Callable[[], None] = lambda: None
+        """Called when JetStream API requests are to go to nats-server from now on."""
         self._jetstream: JetStreamLink | None = None
         self._siblings: Siblings | None = None
         self.links = RoleLinks(plan, engine, account=account, log=log)
@@ -57,6 +60,7 @@ class OtherRoles:
         from services.router.role_links.siblings_loop import Siblings
 
         self._siblings = Siblings(self._engine, report=inspection.report, on_cluster=on_cluster, log=self._log)
+        self._siblings.on_api_forwarding = self.on_api_forwarding
         self.links.handlers["sibling"] = self._siblings
         inspection.include(self._siblings)
         if self._plan.router_number == 1:
@@ -68,8 +72,29 @@ class OtherRoles:
         cluster.on_routes = cluster.dialling.on_reached = self._routes_changed
 
     def _routes_changed(self) -> None:
+        peers = self._cluster.mesh.peers if self._cluster is not None else ()
+        domain = self._plan.options.js_domain.name
+        # Never reset: an outage of those servers must not start a second meta group.
+        if not self._joins_nats_server and any(peer.info.runs_foreign_jetstream(domain) for peer in peers):
+            self._joins_nats_server = True
+            if self._jetstream is not None:
+                self._jetstream.join_nats_server()
+            self._forward_api()
         if self._jetstream is not None and (cluster := self._cluster) is not None:
             self._jetstream.follow_routes(cluster.mesh, configured=self._routes, reached=cluster.dialling.reached)
+
+    def _forward_api(self) -> None:
+        if self._joins_nats_server and (self._jetstream is None or self._defers_to_hub):
+            self.on_api_forwarding()
+            if self._siblings is not None:
+                self._siblings.forward_api()
+
+    def unreachable_routes(self) -> list[str]:
+        """Host and port of the configured routes that have no connection."""
+        if self._cluster is None:
+            return []
+        connected, reached = {"", *self._cluster.mesh.servers}, self._cluster.dialling.reached
+        return [url.rpartition("@")[2].rpartition("//")[2] for url in self._routes if reached.get(url) not in connected]
 
     def watch_hubs(self, domain: SharedDomain) -> None:
         """Lets the jetstream_node decide whether API requests go to a hub that offers its streams."""
@@ -80,6 +105,7 @@ class OtherRoles:
 
     def _defer(self, defers: bool) -> None:
         self._defers_to_hub = defers
+        self._forward_api()
         if self._domain is not None:
             self._domain.defer(defers)
 

@@ -34,6 +34,10 @@ class ClusterView(msgspec.Struct, tag=True):
     leaving: bool
 
 
+class ForwardApi(msgspec.Struct, tag=True):
+    """JetStream API requests go to nats-server from now on."""
+
+
 class Query(msgspec.Struct, tag=True):
     """Asks for a router's counters, and for its answer to a monitoring request if `endpoint` is set."""
 
@@ -51,7 +55,9 @@ class Report(msgspec.Struct, tag=True):
     answer: bytes
 
 
-_DECODER: Final[msgspec.json.Decoder[ClusterView | Query | Report]] = msgspec.json.Decoder(ClusterView | Query | Report)
+_DECODER: Final[msgspec.json.Decoder[ClusterView | ForwardApi | Query | Report]] = msgspec.json.Decoder(
+    ClusterView | ForwardApi | Query | Report
+)
 
 
 class Siblings:
@@ -66,6 +72,8 @@ class Siblings:
         self._log = log
         self._counters: dict[int, Counters] = {}
         self._view: ClusterView | None = None
+        self._forwards_api = False
+        self.on_api_forwarding: Callable[[], None] = lambda: None
         self._ids = itertools.count(1)
         self._queries: dict[int, trio.MemorySendChannel[bytes]] = {}
         self.on_account_change: Callable[[Sequence[str]], None] = lambda accounts: None
@@ -79,6 +87,11 @@ class Siblings:
         """Tells the other routers what clients should know of the cluster."""
         self._view = ClusterView(face.name, face.urls, face.ws_urls, face.leaving)
         self._broadcast(self._view)
+
+    def forward_api(self) -> None:
+        """Has the other routers send JetStream API requests to nats-server."""
+        self._forwards_api = True
+        self._broadcast(ForwardApi())
 
     async def ask(self, query: Query) -> list[bytes]:
         """The answers of the other routers. Also refreshes their counters."""
@@ -109,12 +122,16 @@ class Siblings:
         self._counters[cid] = Counters()
         if self._view is not None:
             self._engine.tell_peer(cid, info_line(self._view))
+        if self._forwards_api:
+            self._engine.tell_peer(cid, info_line(ForwardApi()))
 
     def received(self, cid: int, text: bytes) -> None:
         """See `LinkHandler`."""
         match _DECODER.decode(text):
             case ClusterView() as view:
                 self._on_cluster(Face(name=view.name, urls=view.urls, ws_urls=view.ws_urls, leaving=view.leaving))
+            case ForwardApi():
+                self.on_api_forwarding()
             case Query() as query:
                 self._engine.tell_peer(cid, info_line(self._report(query)))
             case Report() as report:

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from services.router.admission.directory import Listener
-from services.router.views import healthz, process, standalone, varz
+from services.router.views import healthz, nodez, process, standalone, varz
 from services.router.views.account_endpoints import AccountEndpoints
 from services.router.views.certificates import certificate_ends
 from services.router.views.connection_endpoints import ConnectionEndpoints
@@ -47,6 +49,7 @@ class RouterEndpoints:
             "STATSZ": Endpoint(self._statsz, wrapper="statsz"),
             "VARZ": Endpoint(self._varz, kind="VarzEventOptions"),
             "SERVERZ": Endpoint(self._serverz),
+            "NODEZ": Endpoint(self._nodez),
             "HEALTHZ": Endpoint(self._healthz, kind="HealthzEventOptions", members=healthz.MEMBERS),
             "ROUTEZ": Endpoint(
                 self._routez,
@@ -82,6 +85,7 @@ class RouterEndpoints:
         directory = self._sources.desk.rules.directory
         info = server_info(options, plan.identity)
         self._services = SystemServices(info, wall_ns=self._sources.wall_ns, next_message=self._next_message)
+        self._expiries = list(dict.fromkeys(nodez.file_expiries(options)))
         self._standing = varz.Standing(
             identity=plan.identity,
             options=options,
@@ -170,8 +174,12 @@ class RouterEndpoints:
         return healthz.healthz(request.options, closed=closed)
 
     def _serverz(self, request: Request) -> dict[str, Any]:
-        others = self._sources.others()
+        others = nodez.visible_servers(self._sources, self._standing.options, cluster=self._services.info.cluster)
         return {"servers": [{"id": server_id, "name": name} for server_id, name in others.items()]}
+
+    def _nodez(self, request: Request) -> object:
+        report = nodez.nodez(self._sources, self._standing.options, self._expiries, supervisor_pid=self._plan.node_pid)
+        return msgspec.to_builtins(report)
 
     def _machine(self) -> varz.Machine:
         return varz.Machine(

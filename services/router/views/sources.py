@@ -47,6 +47,8 @@ class Sources:
     profile: Callable[[Asker, Mapping[str, Any]], None]
     is_leaving: Callable[[], bool]
     streams: Callable[[], dict[str, Any]] = dict
+    cluster_of: Callable[[str], str] = lambda server_id: ""
+    unreachable_routes: Callable[[], list[str]] = list
     siblings: Callable[[], Sequence[Counters]] = tuple
     """The counters of the node's other routers."""
 

@@ -10,6 +10,7 @@ from services.shared.config.assembly import assemble
 from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
 from services.shared.config.reading import (
     Entry,
+    boolean,
     go_type,
     integer,
     read_block,
@@ -29,6 +30,12 @@ def fleet(entry: Entry) -> FleetOptions:
     if not isinstance(entry.value.data, dict):
         raise entry.problem(f"Expected fleet to be a map, got {go_type(entry.value.data)}")
     return assemble(FleetOptions(), read_block(entry.value.data, _RULES, entry.reading))
+
+
+def _client_token(entry: Entry) -> str:
+    if not (token := string(entry)):
+        raise entry.problem("client_token must not be empty")
+    return token
 
 
 def _pending_bytes_max(entry: Entry) -> int:
@@ -94,5 +101,7 @@ _RULES: Final = table(
     ("pending_bytes_max", "pending_bytes_max", _pending_bytes_max),
     ("engine_threads", "engine_threads", _engine_threads),
     ("data_dir", "data_dir", string),
+    ("client_token", "client_token", _client_token),
+    ("monitor_hub", "monitor_hub", boolean),
     ("role_link", "role_link", _role_link),
 )

@@ -36,6 +36,10 @@ _GLOBAL_ACCOUNT: Final = "$G"
 def validate_options(options: Options) -> None:
     """Raises ValidationError with the first contradiction."""
     _check_limits(options)
+    if options.fleet.client_token and (
+        options.authorization.defined or options.operators.are_trusted or options.no_auth_user
+    ):
+        raise ValidationError("fleet client_token cannot be combined with authorization, no_auth_user or an operator")
     if options.operators.are_trusted:
         _check_operators(options)
     _check_no_auth_user(options.no_auth_user, options)

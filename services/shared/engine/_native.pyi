@@ -5,6 +5,7 @@ from typing import final
 
 __all__ = [
     "Engine",
+    "FileStoreReader",
     "Imports",
     "ManualEngine",
     "Mappings",
@@ -23,10 +24,12 @@ __all__ = [
     "WebsocketError",
     "WebsocketSession",
     "is_reserved_subject",
+    "join_entries",
     "profile_turn",
     "set_parent_death_signal",
     "set_process_name",
     "spki_sha256",
+    "summarize_entries",
 ]
 
 _Limits = Mapping[str, object]
@@ -271,6 +274,17 @@ class WebsocketSession:
     def frame(self, data: bytes) -> bytes: ...
 
 class S2Error(Exception): ...
+
+@final
+class FileStoreReader:
+    def __new__(cls, first_seq: int) -> FileStoreReader: ...
+    def scan(self, block: bytes) -> None: ...
+    def read_index(self, file: bytes) -> None: ...
+    def last_seq(self) -> int: ...
+    def convert(self, block: bytes) -> bytes: ...
+
+def summarize_entries(entries: bytes, after: int) -> str: ...
+def join_entries(left: bytes, right: bytes) -> list[tuple[int, bytes]]: ...
 
 @final
 class S2Session:

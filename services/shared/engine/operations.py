@@ -64,6 +64,10 @@ class Counters(Operation, frozen=True):
     """Answers with the messages, bytes and consumers of each open stream, by group."""
 
 
+class Status(Operation, frozen=True):
+    """Answers with the Raft state of every replica, by group, and with figures of the disk."""
+
+
 class Incident(msgspec.Struct, frozen=True):
     """What happened to this node's replica of a group. `last` and `index` are Raft indexes."""
 

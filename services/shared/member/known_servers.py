@@ -6,7 +6,7 @@ Pure. Bounded: a stranger with an account in the system cannot make up more serv
 from __future__ import annotations
 
 import json
-from typing import Final
+from typing import Final, NamedTuple
 
 SILENCE_MAX_NS: Final = 150_000_000_000
 """A server that said nothing for so long is gone."""
@@ -20,12 +20,13 @@ _PLACE_OF_ID: Final = 2
 class KnownServers:
     """Who was heard of when, by server id, and by what name. `own_id` is left out."""
 
-    __slots__ = ("_heard_ns", "_names", "_own_id", "_sweep_at_ns")
+    __slots__ = ("_clusters", "_heard_ns", "_names", "_own_id", "_sweep_at_ns")
 
     def __init__(self, own_id: str) -> None:
         self._own_id = own_id
         self._heard_ns: dict[str, int] = {}
         self._names: dict[str, str] = {}
+        self._clusters: dict[str, str] = {}
         self._sweep_at_ns = 0
 
     def ids(self) -> frozenset[str]:
@@ -36,7 +37,11 @@ class KnownServers:
         """The names of those that are there, by id."""
         return {server_id: self._names[server_id] for server_id in self._heard_ns}
 
-    def heard(self, server_id: str, now_ns: int, *, name: str = "") -> bool:
+    def cluster_of(self, server_id: str) -> str:
+        """Empty for a server that is unknown or in no cluster."""
+        return self._clusters.get(server_id, "")
+
+    def heard(self, server_id: str, now_ns: int, *, name: str = "", cluster: str = "") -> bool:
         """A server told of itself; true when it is new."""
         if server_id == self._own_id:
             return False
@@ -45,12 +50,14 @@ class KnownServers:
             return False
         self._heard_ns[server_id] = now_ns
         self._names[server_id] = name or server_id
+        self._clusters[server_id] = cluster
         return new
 
     def gone(self, server_id: str) -> None:
         """A server said that it ends."""
         self._heard_ns.pop(server_id, None)
         self._names.pop(server_id, None)
+        self._clusters.pop(server_id, None)
 
     def sweep(self, now_ns: int) -> None:
         """Forgets those that have been silent for too long, every now and then."""
@@ -61,20 +68,26 @@ class KnownServers:
             server_id: heard_ns for server_id, heard_ns in self._heard_ns.items() if now_ns - heard_ns <= SILENCE_MAX_NS
         }
         self._names = self.names()
+        self._clusters = {server_id: self._clusters[server_id] for server_id in self._heard_ns}
 
 
-def server_of(subject: bytes, body: bytes) -> tuple[str, str]:
-    """The id and the name of the server that a message is about: as its subject says, if its body says the same.
+class Sender(NamedTuple):
+    """The server that published a system event."""
 
-    Both are empty otherwise.
-    """
+    id: str = ""
+    name: str = ""
+    cluster: str = ""
+
+
+def server_of(subject: bytes, body: bytes) -> Sender:
+    """Empty unless subject and body name the same server."""
     tokens = subject.decode(errors="replace").split(".")
     named = tokens[_PLACE_OF_ID] if len(tokens) > _PLACE_OF_ID else ""
     try:
         told = json.loads(body)
     except (ValueError, RecursionError):
-        return "", ""
+        return Sender()
     block = told.get("server", told) if isinstance(told, dict) else None
     if not isinstance(block, dict) or block.get("id") != named:
-        return "", ""
-    return named, str(block.get("name", ""))
+        return Sender()
+    return Sender(named, str(block.get("name", "")), str(block.get("cluster", "")))

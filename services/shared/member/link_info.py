@@ -14,6 +14,8 @@ class RouterInfo(msgspec.Struct, frozen=True):
     """Ids of the servers to which the whole route pool is up."""
     extends_hub: bool = False
     """This node is a leafnode in its hub's JetStream domain, and the hub offers its streams."""
+    joins_nats_server: bool = False
+    """A route has led to a nats-server with JetStream in this node's domain."""
     lame_duck: bool = False
     reloaded_ns: int = 0
     """When the router last read the configuration file again."""

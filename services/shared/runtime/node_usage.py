@@ -38,6 +38,11 @@ def node_usage(supervisor_pid: int) -> list[RoleUsage]:
     return list({usage.role: usage for usage in reversed(found)}.values())[::-1]
 
 
+def own_usage() -> RoleUsage | None:
+    """The calling process, as far as /proc tells."""
+    return _usage(os.getpid(), booted_s=_boot_time_s())
+
+
 def _boot_time_s() -> float:
     with open("/proc/stat", "rb") as stat:
         return next((float(line.split()[1]) for line in stat if line.startswith(b"btime ")), 0.0)

@@ -15,6 +15,9 @@ PRODUCT: Final = "natsfleet"
 PRODUCT_VERSION: Final = "0.1.0"
 """Our own version; the distribution's metadata says the same (checked by a test)."""
 
+STORE_FORMAT_MAX: Final = 1
+"""The newest stored format that this build can read (docs/formats.md)."""
+
 SERVER_PROGRAM: Final = "nats-server"
 """The name under which tools look for a running server: process name, prefix of messages, of the ports file."""
 

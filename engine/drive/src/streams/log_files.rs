@@ -10,10 +10,12 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use natsfleet_streams::wal::{FileFault, LogFiles};
 
 use super::encryption::{Content, Keys};
+use super::latency::Histogram;
 use super::reserve::Reserve;
 
 const FOLDER_MODE: u32 = 0o700;
@@ -48,6 +50,7 @@ pub struct LogFolder {
     recycles: bool,
     /// Space for when the disk is full.
     pub(super) reserve: Option<Reserve>,
+    pub(super) fsync_latency: Histogram,
 }
 
 fn fault(error: &io::Error) -> FileFault {
@@ -96,6 +99,7 @@ impl LogFolder {
             spares,
             recycles: true,
             reserve: None,
+            fsync_latency: Histogram::default(),
         })
     }
 
@@ -213,7 +217,10 @@ impl LogFiles for LogFolder {
     }
 
     fn sync(&mut self, segment: u64) -> Result<(), FileFault> {
-        self.segment(segment).and_then(|known| known.content.file().sync_data()).map_err(|error| fault(&error))
+        let start = Instant::now();
+        let result = self.segment(segment).and_then(|known| known.content.file().sync_data());
+        self.fsync_latency.observe(start.elapsed());
+        result.map_err(|error| fault(&error))
     }
 
     fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileFault> {

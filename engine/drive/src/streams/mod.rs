@@ -10,6 +10,7 @@ mod exchange;
 mod folders;
 mod hosted;
 mod keeper;
+mod latency;
 pub mod log_files;
 mod meta;
 pub mod offline;
@@ -36,6 +37,7 @@ use std::time::Duration;
 pub use allowances::Allowance;
 pub use events::Event;
 pub use hosted::Home;
+pub use natsfleet_streams::backup;
 pub use natsfleet_streams::groups::{PeerId, Role};
 pub use natsfleet_streams::stream::{Refusal, Setup};
 

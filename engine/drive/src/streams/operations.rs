@@ -21,6 +21,7 @@ enum Operation {
     LeaveMeta {},
     Inspect {},
     Counters {},
+    Status {},
 }
 
 impl Keeper {
@@ -47,9 +48,22 @@ impl Keeper {
                     .map(|(group, hosted)| (group.to_string(), hosted.stream.counters()))
                     .collect());
             }
+            Operation::Status {} => return Ok(self.status()),
             Operation::Inspect {} => return Ok(self.inspect(now_ns)),
         }
         Ok(json!({}))
+    }
+
+    /// All replicas and the disk.
+    fn status(&mut self) -> Value {
+        let groups = self.streams.keys().copied().chain([META]);
+        let groups: Value = groups.filter_map(|group| Some((group.to_string(), self.raft_status(group)?))).collect();
+        let (total, free) = self.disk().map_or((0, 0), |disk| (disk.total, disk.free));
+        let wal = self.groups.files();
+        let disk = json!({
+            "total_bytes": total, "free_bytes": free, "wal_bytes": wal.bytes(), "fsync": wal.fsync_latency.to_json(),
+        });
+        json!({"groups": groups, "disk": disk})
     }
 
     /// The replicas that are not healthy, each with the reason.

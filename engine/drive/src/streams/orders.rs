@@ -2,7 +2,7 @@
 
 use natsfleet_streams::groups::Refused;
 use natsfleet_streams::stream::Refusal;
-use serde_json::json;
+use serde_json::{json, Value};
 
 use super::keeper::Keeper;
 use super::turns::unavailable;
@@ -49,7 +49,7 @@ impl Keeper {
 
     /// Takes messages of a backup; the answer says how many bytes of it.
     pub(super) fn restore(&mut self, group: u32, entries: &[u8], ticket: u64) {
-        if let Some(refusal) = self.refusal(group, entries.len() as u64).filter(|no| no.err_code == 10_077) {
+        if let Some(refusal) = self.refusal(group, entries.len() as u64) {
             return self.answer(ticket, Err(refusal));
         }
         let Some(hosted) = self.streams.get_mut(&group) else { return self.answer_unknown(ticket) };
@@ -125,20 +125,24 @@ impl Keeper {
     }
 
     /// A stream in memory looks like a group of one.
-    fn view_of_one(&self, applied: u64) -> String {
+    fn view_of_one(&self, applied: u64) -> Value {
         let me = self.me().node;
         let none: [u32; 0] = [];
         json!({"leader": me, "term": 1, "commit": applied, "applied": applied, "voters": [me], "others": none})
-            .to_string()
     }
 
     /// How a group looks from here.
     pub(super) fn group_view(&self, group: u32, ticket: u64) {
+        match self.raft_status(group) {
+            Some(status) => self.answer(ticket, Ok(status.to_string())),
+            None => self.answer_unknown(ticket),
+        }
+    }
+
+    /// The state of this node's replica, and on a leader that of the followers.
+    pub(super) fn raft_status(&self, group: u32) -> Option<Value> {
         let Some(view) = self.groups.view(group, self.elapsed_ns()) else {
-            return match self.streams.get(&group) {
-                Some(hosted) => self.answer(ticket, Ok(self.view_of_one(hosted.stream.applied()))),
-                None => self.answer_unknown(ticket),
-            };
+            return self.streams.get(&group).map(|hosted| self.view_of_one(hosted.stream.applied()));
         };
         let applied = self.streams.get(&group).map_or_else(|| self.meta.applied(), |hosted| hosted.stream.applied());
         let others = view.others.iter().map(|other| {
@@ -147,19 +151,19 @@ impl Keeper {
                 "current": other.current,
             })
         });
-        let answer = json!({
-            "leader": self.leader(self.groups.role(group)),
-            "term": view.term,
-            "commit": view.commit,
-            "applied": applied,
-            "floor": view.floor,
-            "last": view.last,
-            "last_term": view.last_term,
-            "vote": view.vote,
-            "is_wanted": view.is_wanted,
-            "voters": view.voters.iter().map(|peer| peer.node).collect::<Vec<_>>(),
-            "others": others.collect::<Vec<_>>(),
-        });
-        self.answer(ticket, Ok(answer.to_string()));
+        Some(json!({
+                    "leader": self.leader(self.groups.role(group)),
+                    "term": view.term,
+                    "commit": view.commit,
+                    "applied": applied,
+                    "floor": view.floor,
+                    "last": view.last,
+                    "last_term": view.last_term,
+                    "vote": view.vote,
+                    "is_wanted": view.is_wanted,
+                    "is_changing": view.is_changing,
+                    "voters": view.voters.iter().map(|peer| peer.node).collect::<Vec<_>>(),
+                    "others": others.collect::<Vec<_>>(),
+        }))
     }
 }

@@ -88,7 +88,7 @@ impl Keeper {
         self.disk().is_none_or(|disk| disk.free > reserve_bytes(disk) / 4)
     }
 
-    fn disk(&mut self) -> Option<DiskSize> {
+    pub(super) fn disk(&mut self) -> Option<DiskSize> {
         self.groups.files().reserve.as_ref()?.disk()
     }
 

@@ -146,26 +146,26 @@ impl Consumer {
     pub(super) fn held_back(&self, now_ns: i64) -> Option<&'static str> {
         let push = &self.work.push;
         if self.is_paused(now_ns) {
-            return Some("paused");
+            return Some("the consumer is paused");
         }
         if self.config.is_push() && !push.bound {
-            return Some("nobody listens to the deliver subject");
+            return Some("no client subscribes to the deliver subject");
         }
         if !self.config.is_push() && self.work.waiting.list.is_empty() {
-            return Some("nobody asks for messages");
+            return Some("no client is pulling");
         }
         if push.is_stalled() {
             return Some("a flow control request is not answered");
         }
         if self.work.wake_ns > now_ns {
-            return Some("the rate or the original times hold it back");
+            return Some("rate_limit_bps or the replay policy delays the next message");
         }
         if self.is_full() && self.work.again.is_empty() && self.config.ack_policy != AckPolicy::None {
             return Some("max_ack_pending is reached");
         }
         let turn = |request| self.is_its_turn(request, self.work.behind.unwrap_or(0));
         if !self.config.is_push() && !self.work.waiting.list.iter().any(|request| request.left > 0 && turn(request)) {
-            return Some("no waiting request may have a message");
+            return Some("no pull request meets the priority policy");
         }
         None
     }

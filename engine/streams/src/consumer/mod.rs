@@ -15,6 +15,7 @@ mod push;
 mod registry;
 mod request;
 mod sent;
+mod state;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, Repla
 pub(crate) use hear::Ended;
 pub(crate) use registry::Consumers;
 pub(crate) use sent::Sent;
+pub(crate) use state::ConsumerState;
 
 use crate::entry::{push_record, push_string, Kind, Reader};
 use crate::store::{Blocks, Filter, Store};

@@ -5,15 +5,19 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use super::pending::{Open, Pending, PARKED};
 use crate::entry::Reader;
 use crate::store::{Blocks, Filter, Store};
 
 /// A sequence of the consumer and one of the stream that belong together.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pair {
+    #[serde(rename = "consumer_seq")]
     pub(crate) consumer: u64,
+    #[serde(rename = "stream_seq")]
     pub(crate) stream: u64,
 }
 

@@ -430,7 +430,11 @@ impl<F: LogFiles> Groups<F> {
                 && replica.members().votes(other.peer)
                 && self.nodes.alive(other.peer.node, now_ns)
                 && other.matched + in_flight >= last,
-            silent_ns: now_ns.saturating_sub(other.heard_ns),
+            // An idle group sends nothing, so the node's heartbeat stands for each of its caught-up replicas.
+            silent_ns: now_ns.saturating_sub(match other.confirmed && other.matched >= last {
+                true => other.heard_ns.max(self.nodes.heard_ns(other.peer.node)),
+                false => other.heard_ns,
+            }),
             alive: self.nodes.alive(other.peer.node, now_ns),
             is_full: self.nodes.is_full(other.peer.node),
         });
@@ -445,6 +449,7 @@ impl<F: LogFiles> Groups<F> {
             vote: replica.vote.node,
             is_wanted: replica.members().wanted.contains(&replica.me.node),
             voters: replica.members().voters.clone(),
+            is_changing: !replica.members().old.is_empty() || replica.members_at(replica.commit) != replica.members(),
             others: others.collect(),
         })
     }

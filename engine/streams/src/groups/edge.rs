@@ -163,6 +163,8 @@ pub struct View {
     pub vote: u32,
     /// Whether the last order that this replica has seen names its node.
     pub is_wanted: bool,
+    /// A membership change is not committed yet.
+    pub is_changing: bool,
     /// Who decides.
     pub voters: Vec<PeerId>,
     /// The other members, at a leader.

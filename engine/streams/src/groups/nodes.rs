@@ -68,6 +68,11 @@ impl Nodes {
         node == self.me || heard_ns.is_some_and(|heard_ns| now_ns < heard_ns + self.patience_ns)
     }
 
+    /// When its last packet came; 0 for never.
+    pub fn heard_ns(&self, node: u32) -> u64 {
+        self.known.get(&node).and_then(|known| known.heard_ns).unwrap_or(0)
+    }
+
     pub fn is_full(&self, node: u32) -> bool {
         self.full.contains(&node)
     }

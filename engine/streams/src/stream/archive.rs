@@ -1,53 +1,34 @@
-//! Messages in the form of a backup, and back (reference: jetstream 6.2).
-//!
-//! An entry is: length of the name, time, sequence, length of headers, length of payload, all of variable length, the time
-//! signed; then name, headers and payload. The name of a message is its subject.
+//! Reads messages for a backup, and loads those of a restore or an import.
+
+use serde::Deserialize;
+use serde_json::{json, Value};
 
 use super::copies::RESTORED;
 use super::effects::{Effects, Refusal};
 use super::Stream;
+use crate::backup::{next_message, push_entry};
 use crate::entry::{push_record, push_string, Heard, Kind};
 use crate::store::{Blocks, Message};
 
-fn push_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+/// In the identity field of a restored record: its message ID enters the duplicate window. Records of release faf2cff
+/// leave the field empty, and are replayed as that release applied them.
+pub(super) const WITH_MESSAGE_ID: &[u8] = b"id";
+
+/// Ends a batch of loaded messages.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct EndBatch {
+    /// Inclusive ranges of sequences to remove.
+    remove: Vec<[u64; 2]>,
+    sources: Vec<SourcePosition>,
 }
 
-fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
-    let Message { seq, time_ns, subject, headers, payload } = *message;
-    push_number(out, subject.len() as u64);
-    push_number(out, (time_ns << 1 ^ time_ns >> 63) as u64);
-    [seq, headers.len() as u64, payload.len() as u64].into_iter().for_each(|number| push_number(out, number));
-    [subject, headers, payload].into_iter().for_each(|part| out.extend_from_slice(part));
-}
-
-fn number(rest: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (&byte, after) = rest.split_first()?;
-        *rest = after;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
-}
-
-/// The first entry, and what comes behind it. None when it is not there as a whole.
-fn entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
-    let subject = number(&mut rest)? as usize;
-    let time = number(&mut rest)?;
-    let (seq, headers, payload) = (number(&mut rest)?, number(&mut rest)? as usize, number(&mut rest)? as usize);
-    let time_ns = (time >> 1) as i64 ^ -((time & 1) as i64);
-    let (subject, rest) = rest.split_at_checked(subject)?;
-    let (headers, rest) = rest.split_at_checked(headers)?;
-    let (payload, rest) = rest.split_at_checked(payload)?;
-    Some((Message { seq, time_ns, subject, headers, payload }, rest))
+/// The last sequence that the loaded messages had from a source, by its index in the configuration.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SourcePosition {
+    source: usize,
+    seq: u64,
 }
 
 impl<B: Blocks> Stream<B> {
@@ -74,18 +55,30 @@ impl<B: Blocks> Stream<B> {
     /// only says how far sequences went.
     pub fn restore_messages(&self, entries: &[u8], out: &mut Effects) -> usize {
         let mut rest = entries;
-        while let Some((message, after)) = entry(rest).filter(|(message, _)| message.seq > 0) {
+        while let Some((message, after)) = next_message(rest) {
             push_record(&mut out.propose, Kind::Copy, |body| {
                 body.extend_from_slice(&RESTORED.to_le_bytes());
                 body.extend_from_slice(&message.seq.to_le_bytes());
                 body.extend_from_slice(&message.time_ns.to_le_bytes());
-                push_string(body, b"");
+                push_string(body, WITH_MESSAGE_ID);
                 let Message { subject, headers, payload, .. } = message;
                 Heard { subject, headers, payload, ..Heard::default() }.write(body);
             });
             rest = after;
         }
         entries.len() - rest.len()
+    }
+
+    pub(super) fn end_batch(&mut self, batch: &EndBatch, out: &mut Effects) -> Value {
+        for &[mut from, last] in &batch.remove {
+            while let Some(seq) = self.store.next_from(from).filter(|&seq| seq <= last) {
+                self.delete(seq, out);
+                from = seq + 1;
+            }
+        }
+        batch.sources.iter().for_each(|position| self.resume_source(position.source, position.seq));
+        let totals = self.store.totals();
+        json!({"last_seq": totals.last_seq, "messages": totals.messages})
     }
 }
 

@@ -11,6 +11,7 @@ use natsfleet_core::mapping::Transform;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
+use super::archive::WITH_MESSAGE_ID;
 use super::config::{StreamConfig, TransformConfig};
 use super::effects::Effects;
 use super::headers::{fields, life, push_line, push_number, push_with, Life, Wishes};
@@ -268,6 +269,11 @@ impl<B: Blocks> Stream<B> {
                 self.store.skip_to(seq - 1);
                 self.store.append(time_ns, heard.subject, heard.headers, heard.payload);
                 self.consumers.stored(heard.subject, self.leads);
+                let is_recent = self.time_ns.saturating_sub(time_ns) < self.config.duplicate_window;
+                let id = wishes.msg_id.filter(|_| key == RESTORED && identity == WITH_MESSAGE_ID && is_recent);
+                if let Some(id) = id.filter(|id| self.dedupe.find(id).is_none()) {
+                    self.dedupe.add(id, seq, time_ns.min(self.time_ns));
+                }
                 if let Life::For(ns) = wanted {
                     self.ends.insert((time_ns.saturating_add(ns), seq));
                 }
@@ -282,6 +288,13 @@ impl<B: Blocks> Stream<B> {
         let seq = self.keep(&heard, wanted, out);
         if let Some(id) = id {
             self.dedupe.add(id, seq, self.time_ns);
+        }
+    }
+
+    /// Has a source continue after this sequence of its origin.
+    pub(super) fn resume_source(&mut self, source: usize, seq: u64) {
+        if let Some(origin) = self.rules.origins.get(source) {
+            self.taken.insert(origin.key, Taken { identity: Vec::new(), seq });
         }
     }
 

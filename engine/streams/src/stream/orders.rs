@@ -3,12 +3,13 @@
 use serde::Deserialize;
 use serde_json::{json, Value};
 
+use super::archive::EndBatch;
 use super::config::{Storage, StreamConfig};
 use super::copies::Follow;
 use super::effects::{Effects, Refusal};
 use super::rules::Rules;
 use super::Stream;
-use crate::consumer::{Consumer, ConsumerConfig, Tools};
+use crate::consumer::{Consumer, ConsumerConfig, ConsumerState, Tools};
 use crate::entry::{push_record, Kind, Reader};
 use crate::store::Blocks;
 use crate::times::{parse_time, time_text};
@@ -25,6 +26,15 @@ enum Order {
     Reset(Reset),
     Unpin(Unpin),
     Follow(Follow),
+    EndBatch(EndBatch),
+    SetState(SetState),
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SetState {
+    name: String,
+    state: ConsumerState,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -99,6 +109,8 @@ impl<B: Blocks> Stream<B> {
     /// | `delete_consumer` | `{name}` | `{"success": true}` |
     /// | `pause` | `{name, pause_until}` | `{paused, pause_until, pause_remaining}` |
     /// | `reset` | `{name, seq}` | what `consumer` has, and `reset_seq` |
+    /// | `set_state` | `{name, state}`: a consumer's position from a backup | `{}` |
+    /// | `end_batch` | `{remove, sources}`, after restored messages | `{last_seq, messages}` |
     /// | `unpin` | `{name, group}` | `{}` |
     /// | `follow` | `{source, deliver, identity}`: messages on this subject are of that source | `{}` |
     ///
@@ -134,6 +146,8 @@ impl<B: Blocks> Stream<B> {
             Order::DeleteConsumer(Named { name }) => self.delete_consumer(&name, out),
             Order::Pause(pause) => self.pause(&pause),
             Order::Reset(reset) => self.reset(&reset, out),
+            Order::EndBatch(batch) => Ok(self.end_batch(&batch, out)),
+            Order::SetState(order) => self.set_state(&order, out),
             Order::Unpin(_) | Order::Follow(_) => return,
         };
         if origin == self.setup.origin {
@@ -269,6 +283,15 @@ impl<B: Blocks> Stream<B> {
             members.insert("reset_seq".to_string(), (before + 1).into());
         }
         Ok(view)
+    }
+
+    fn set_state(&mut self, order: &SetState, out: &mut Effects) -> Answer {
+        let consumer = self.consumers.named(order.name.as_bytes()).ok_or_else(no_consumer)?;
+        let (number, first) = (consumer.number, consumer.first_needed());
+        self.consumers.change(number, |consumer| consumer.set_state(&order.state, &self.store, self.time_ns));
+        self.consumers.find_refiltered(&self.store);
+        self.release_from(first, out);
+        Ok(json!({}))
     }
 
     fn unpin(&mut self, unpin: &Unpin, now_ns: i64, out: &mut Effects) -> Answer {

@@ -19,6 +19,7 @@ enum Question {
     Consumer(Named),
     Consumers(Nothing),
     Names(Nothing),
+    States(Nothing),
     Copies(Nothing),
 }
 
@@ -66,6 +67,7 @@ impl<B: Blocks> Stream<B> {
     /// | `message` | `{seq, last_by_subj, next_by_subj, start_time, no_hdr}` | `{"message": {..}}` |
     /// | `consumer` | `{name}` | what consumer info has, and see below |
     /// | `consumers` | `{}` | `{"consumers": [..]}`, each as above |
+    /// | `states` | `{}` | `{"consumers": [{name, config, state}]}`, for a backup |
     /// | `names` | `{}` | `{"consumers": [names]}` |
     /// | `copies` | `{}` | `{"copies": [{seq, identity, lag, active}]}`, for each source or the mirror |
     ///
@@ -79,6 +81,11 @@ impl<B: Blocks> Stream<B> {
             Question::Info(info) => self.info(&info),
             Question::Message(wanted) => self.reading(|stream| stream.show_message(&wanted))??,
             Question::Copies(_) => self.view_copies(now_ns),
+            Question::States(_) => {
+                let all = self.consumers.iter_mut();
+                let states = all.map(|each| json!({"name": each.name, "config": each.config, "state": each.state()}));
+                json!({"consumers": states.collect::<Vec<_>>()})
+            }
             Question::Names(_) => json!({"consumers": self.consumers.names().collect::<Vec<_>>()}),
             Question::Consumer(Named { name }) => {
                 let (consumers, mut tools) = self.tools(now_ns, &mut unused);

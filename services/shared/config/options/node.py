@@ -83,6 +83,10 @@ class FleetOptions:
     """Threads of a router's engine; 0 picks two, or one on a machine with one processor."""
     data_dir: str = ""
     role_link: RoleLinkOptions = RoleLinkOptions()
+    client_token: str = field(default="", repr=False)
+    """Like `authorization { token }`, which cannot be combined with a user of the system account."""
+    monitor_hub: bool = False
+    """A leafnode's monitoring port also shows the servers behind its hub connection."""
 
 
 @record

@@ -64,6 +64,10 @@ class RouteInfo:
     keeps_streams: bool = False
     members: Mapping[str, Any]
 
+    def runs_foreign_jetstream(self, domain: str) -> bool:
+        """Whether it is a nats-server with JetStream in this domain. A node without a domain accepts any."""
+        return self.members.get("jetstream") is True and domain in ("", self.members.get("domain"))
+
 
 @record
 class RouteConnect:

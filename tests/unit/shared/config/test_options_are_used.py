@@ -49,6 +49,7 @@ USED_WHILE_READING = {
     "AuthorizationOptions.permissions": "filled into the users that have none of their own",
     "TlsOptions.certificates_listed": "words the complaint about a certificate",
     "TlsOptions.files_digest": "makes renewed certificates a difference on reload",
+    "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
     "Options.tls_from_flags": "refuses a reload",
     "Options.config_digest": "identifies the file; set by no option",
 }

@@ -69,4 +69,4 @@ def test_nobody_can_make_up_more_servers_than_there_may_be() -> None:
 def test_a_message_is_about_the_server_that_both_subject_and_body_name(
     subject: bytes, body: bytes, found: str, name: str
 ) -> None:
-    assert server_of(subject, body) == (found, name)
+    assert server_of(subject, body) == (found, name, "")

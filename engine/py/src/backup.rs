@@ -1,0 +1,54 @@
+//! Backup archives for Python.
+
+use natsfleet_drive::streams::backup;
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+
+fn value_error(error: backup::Malformed) -> PyErr {
+    PyValueError::new_err(error.0)
+}
+
+/// Reads the file store inside a backup of nats-server 2.10 to 2.14.
+#[pyclass]
+struct FileStoreReader(backup::FileStoreReader);
+
+#[pymethods]
+impl FileStoreReader {
+    #[new]
+    fn new(first_seq: u64) -> Self {
+        Self(backup::FileStoreReader::new(first_seq))
+    }
+
+    fn scan(&mut self, block: &[u8]) -> PyResult<()> {
+        self.0.scan(block).map_err(value_error)
+    }
+
+    fn read_index(&mut self, file: &[u8]) -> PyResult<()> {
+        self.0.read_index(file).map_err(value_error)
+    }
+
+    fn last_seq(&self) -> u64 {
+        self.0.last_seq()
+    }
+
+    fn convert(&mut self, block: &[u8]) -> PyResult<Vec<u8>> {
+        self.0.convert(block).map_err(value_error)
+    }
+}
+
+#[pyfunction]
+fn summarize_entries(entries: &[u8], after: u64) -> String {
+    backup::summarize(entries, after)
+}
+
+#[pyfunction]
+fn join_entries(left: &[u8], right: &[u8]) -> [(usize, Vec<u8>); 2] {
+    backup::join(left, right).map(|side| (side.consumed, side.matched))
+}
+
+/// Adds what is defined here to the module.
+pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<FileStoreReader>()?;
+    module.add_function(wrap_pyfunction!(summarize_entries, module)?)?;
+    module.add_function(wrap_pyfunction!(join_entries, module)?)
+}

@@ -1,0 +1,128 @@
+//! The messages of a backup archive: encoding, summaries and comparison.
+//!
+//! An entry is five varints (subject length, signed timestamp, sequence, header length, payload length), then subject,
+//! headers and payload.
+
+mod file_store;
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+pub use file_store::{FileStoreReader, Malformed};
+use serde::Serialize;
+
+use crate::store::Message;
+use crate::stream::headers::fields;
+
+fn push_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(crate) fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
+    let Message { seq, time_ns, subject, headers, payload } = *message;
+    push_varint(out, subject.len() as u64);
+    push_varint(out, (time_ns << 1 ^ time_ns >> 63) as u64);
+    [seq, headers.len() as u64, payload.len() as u64].into_iter().for_each(|number| push_varint(out, number));
+    [subject, headers, payload].into_iter().for_each(|part| out.extend_from_slice(part));
+}
+
+fn varint(rest: &mut &[u8]) -> Option<u64> {
+    let mut number = 0;
+    for shift in (0..64).step_by(7) {
+        let (&byte, after) = rest.split_first()?;
+        *rest = after;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+    }
+    None
+}
+
+/// The first entry, and what comes behind it. None when it is not there as a whole.
+fn entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
+    let subject = varint(&mut rest)? as usize;
+    let time = varint(&mut rest)?;
+    let (seq, headers, payload) = (varint(&mut rest)?, varint(&mut rest)? as usize, varint(&mut rest)? as usize);
+    let time_ns = (time >> 1) as i64 ^ -((time & 1) as i64);
+    let (subject, rest) = rest.split_at_checked(subject)?;
+    let (headers, rest) = rest.split_at_checked(headers)?;
+    let (payload, rest) = rest.split_at_checked(payload)?;
+    Some((Message { seq, time_ns, subject, headers, payload }, rest))
+}
+
+/// The first entry if it is a complete message. The end marker has sequence 0.
+pub(crate) fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
+    entry(entries).filter(|(message, _)| message.seq > 0)
+}
+
+/// Describes the complete messages at the front of a buffer.
+#[derive(Debug, Default, Serialize)]
+struct Summary {
+    start: usize,
+    end: usize,
+    messages: u64,
+    last_seq: u64,
+    gaps: Vec<[u64; 2]>,
+    sources: BTreeMap<String, u64>,
+}
+
+/// Summarizes the messages with a sequence above `after`, as JSON (`services/shared/engine/archives.py`).
+pub fn summarize(entries: &[u8], after: u64) -> String {
+    let (mut summary, mut rest) = (Summary { last_seq: after, ..Summary::default() }, entries);
+    while let Some((message, following)) = next_message(rest) {
+        rest = following;
+        summary.end = entries.len() - rest.len();
+        if message.seq <= summary.last_seq {
+            if summary.messages == 0 {
+                summary.start = summary.end;
+            }
+            continue;
+        }
+        if message.seq - 1 > summary.last_seq {
+            summary.gaps.push([summary.last_seq + 1, message.seq - 1]);
+        }
+        (summary.messages, summary.last_seq) = (summary.messages + 1, message.seq);
+        summary.sources.extend(source_of(message.headers));
+    }
+    serde_json::to_string(&summary).unwrap_or_default()
+}
+
+/// "NAME FILTER" and the origin's sequence, from `Nats-Stream-Source`.
+fn source_of(headers: &[u8]) -> Option<(String, u64)> {
+    let (_, value) = fields(headers).find(|(name, _)| *name == b"Nats-Stream-Source")?;
+    let mut words = std::str::from_utf8(value).ok()?.split(' ');
+    let (name, seq) = (words.next()?, words.next()?.parse().ok()?);
+    Some((format!("{name} {}", words.next().unwrap_or(">")), seq))
+}
+
+/// One side of a merge join.
+#[derive(Debug, Default)]
+pub struct JoinSide {
+    /// Bytes of the input that were read.
+    pub consumed: usize,
+    /// The entries whose sequence the other side has too, in canonical encoding.
+    pub matched: Vec<u8>,
+}
+
+/// Joins two buffers by sequence until one of them ends.
+pub fn join(left: &[u8], right: &[u8]) -> [JoinSide; 2] {
+    let ([mut ours, mut theirs], mut rests) = (<[JoinSide; 2]>::default(), (left, right));
+    while let (Some((one, after_one)), Some((other, after_other))) = (next_message(rests.0), next_message(rests.1)) {
+        match one.seq.cmp(&other.seq) {
+            Ordering::Less => rests.0 = after_one,
+            Ordering::Greater => rests.1 = after_other,
+            Ordering::Equal => {
+                push_entry(&mut ours.matched, &one);
+                push_entry(&mut theirs.matched, &other);
+                rests = (after_one, after_other);
+            }
+        }
+    }
+    (ours.consumed, theirs.consumed) = (left.len() - rests.0.len(), right.len() - rests.1.len());
+    [ours, theirs]
+}

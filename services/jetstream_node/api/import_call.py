@@ -1,0 +1,68 @@
+"""`STREAM.IMPORT`: loads messages and consumer positions into a staged stream (ADR-0029)."""
+
+from __future__ import annotations
+
+import msgspec
+
+from services.jetstream_node.api.request import Payload, Request
+from services.jetstream_node.backup.consumers import ConsumerState, set_state_order
+from services.jetstream_node.backup.loading import load_batch
+from services.jetstream_node.backup.reader import ENTRY_BYTES_MAX
+from services.jetstream_node.keeping import Keeping
+from services.jetstream_node.refusals import UNAVAILABLE, Refusal
+from services.jetstream_node.streams.staging import is_staged
+from services.shared.engine.archives import SequenceRange
+
+
+class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Applied in the order of its fields. `entries` are messages in archive encoding."""
+
+    entries: bytes = b""
+    remove: list[SequenceRange] = []
+    consumers: dict[str, ConsumerState] = {}
+
+
+class Fragment(msgspec.Struct, frozen=True):
+    """The body of a request: part of an encoded `ImportBatch`, which may exceed `max_payload`. Both are MessagePack."""
+
+    offset: int
+    total: int
+    data: bytes
+
+
+class ImportCall:
+    """Holds at most one incomplete batch per account."""
+
+    def __init__(self, keeping: Keeping) -> None:
+        self._keeping = keeping
+        self._buffers: dict[str, dict[int, bytearray]] = {}
+
+    async def handle(self, request: Request) -> Payload:
+        """Answers the last fragment with the stream's totals."""
+        stream = request.stream()
+        if not is_staged(stream.config):
+            raise Refusal(10003, "only a stream that was created for a migration accepts imports")
+        try:
+            encoded = self._reassemble(request, msgspec.msgpack.decode(request.body, type=Fragment))
+            if encoded is None:
+                return {}
+            batch = msgspec.msgpack.decode(encoded, type=ImportBatch)
+        except msgspec.DecodeError as error:
+            raise Refusal(10003, f"invalid import request: {error}") from None
+        loaded = await load_batch(self._keeping, stream, batch.entries, batch.remove)
+        for name, state in batch.consumers.items():
+            await self._keeping.order(stream.group, set_state_order(name, state))
+        return loaded._asdict()
+
+    def _reassemble(self, request: Request, fragment: Fragment) -> bytearray | None:
+        account, group = request.account.name, request.stream().group
+        if fragment.total > ENTRY_BYTES_MAX:
+            raise Refusal(10003, f"an import batch is at most {ENTRY_BYTES_MAX >> 20} MiB")
+        buffer = self._buffers.pop(account, {}).get(group, bytearray()) if fragment.offset else bytearray()
+        if len(buffer) != fragment.offset:
+            raise Refusal(UNAVAILABLE, "earlier fragments of the batch are missing; send it again")
+        buffer += fragment.data
+        if len(buffer) >= fragment.total:
+            return buffer
+        self._buffers[account] = {group: buffer}
+        return None

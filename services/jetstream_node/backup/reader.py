@@ -1,0 +1,158 @@
+"""Reads a backup file in bounded memory: the archive of nats-server 2.15 and natsfleet, or the tar file of 2.10 to 2.14.
+
+Everything here raises ValueError for a file that is corrupt or truncated.
+"""
+
+from __future__ import annotations
+
+import io
+import tarfile
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import chain
+from typing import IO, TYPE_CHECKING, Final, NamedTuple
+
+import msgspec
+
+from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
+from services.jetstream_node.backup.consumers import SavedConsumer, Sequence, decode_state_file
+from services.jetstream_node.configs import Config
+from services.shared.engine.archives import FileStoreReader, Summary, summarize
+from services.shared.engine.layers import S2Error, S2Session
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+BATCH_BYTES: Final = 768 << 10
+ENTRY_BYTES_MAX: Final = 80 << 20
+"""Above the highest `max_payload`."""
+TAR_MEMBER_BYTES_MAX: Final = 512 << 20
+
+
+class StreamBounds(msgspec.Struct, frozen=True):
+    """The part of a stream's state that a restore needs."""
+
+    first_seq: Sequence = 0
+    last_seq: Sequence = 0
+
+
+class Batch(NamedTuple):
+    """Complete messages, in archive encoding."""
+
+    entries: bytes
+    summary: Summary
+
+
+class Backup(NamedTuple):
+    """An opened backup. `data` reads on in the file; pass it to `batches`."""
+
+    last_seq: int
+    consumers: dict[str, SavedConsumer]
+    data: Iterator[bytes]
+
+
+class _TarMember(NamedTuple):
+    path: list[str]
+    content: bytes
+
+
+class _Decompressor(io.RawIOBase):
+    def __init__(self, file: IO[bytes]) -> None:
+        file.seek(0)
+        self._file = file
+        self._session = S2Session("s2_fast")
+        self._plain = io.BytesIO()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: WriteableBuffer) -> int:
+        while not (count := self._plain.readinto(buffer)):
+            data = b""
+            if not self._session.has_more and not (data := self._file.read(BATCH_BYTES)):
+                break
+            try:
+                self._plain = io.BytesIO(self._session.receive(data))
+            except S2Error as error:
+                raise ValueError(f"s2: {error}") from None
+        return count
+
+
+def open_backup(file: IO[bytes], bounds: StreamBounds) -> Backup:
+    """`bounds` is from the state that was saved beside the backup."""
+    plain = io.BufferedReader(_Decompressor(file))
+    if plain.read(len(MAGIC)) != MAGIC:
+        return _open_tar(file, bounds)
+    pieces, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
+    for piece in pieces:
+        buffer += piece
+        while (found := read_entry(buffer)) is not None:
+            if found.seq or not found.name:
+                return Backup(bounds.last_seq, consumers, chain([bytes(buffer)], pieces))
+            if found.name == STATE:
+                bounds = msgspec.json.decode(found.payload, type=StreamBounds)
+            elif found.name.startswith(CONSUMERS):
+                consumers[found.name.removeprefix(CONSUMERS)] = msgspec.json.decode(found.payload, type=SavedConsumer)
+            else:
+                raise ValueError(f"the archive has an unknown entry {found.name[:100]!r}")
+            del buffer[: found.size]
+        _check_entry_size(len(buffer))
+    raise ValueError("unexpected EOF")
+
+
+def batches(data: Iterable[bytes], *, after: int = 0) -> Iterator[Batch]:
+    """Cuts entries into batches of about `BATCH_BYTES`, leaving out sequences up to `after`."""
+    buffer = b""
+    for piece in data:
+        for offset in range(0, len(piece), BATCH_BYTES):
+            buffer += piece[offset : offset + BATCH_BYTES]
+            summary = summarize(buffer, after=after)
+            if summary.messages:
+                yield Batch(buffer[summary.start : summary.end], summary)
+            buffer, after = buffer[summary.end :], summary.last_seq
+            _check_entry_size(len(buffer))
+    if not buffer.startswith(END):
+        raise ValueError("unexpected EOF")
+
+
+def _check_entry_size(size: int) -> None:
+    if size > ENTRY_BYTES_MAX:
+        raise ValueError(f"the archive has an entry above {ENTRY_BYTES_MAX >> 20} MiB")
+
+
+def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
+    store, configs, states = FileStoreReader(bounds.first_seq), {}, {}
+    for path, content in _tar_members(file):
+        match path:
+            case ["errors.txt"]:
+                raise ValueError(
+                    f"the server failed while writing the backup: {content[:200].decode(errors='replace')}"
+                )
+            case ["msgs", "index.db"]:
+                store.read_index(content)
+            case ["msgs", name] if name.endswith(".blk"):
+                store.scan(content)
+            case ["obs", name, "meta.inf"]:
+                configs[name] = msgspec.json.decode(content, type=Config)
+            case ["obs", name, "o.dat"]:
+                states[name] = decode_state_file(content)
+    if configs.keys() != states.keys():
+        raise ValueError(f"the backup lacks files of consumer {min(configs.keys() ^ states.keys())!r}")
+    blocks = (store.convert(content) for path, content in _tar_members(file) if path[-1].endswith(".blk"))
+    consumers = {name: SavedConsumer(config, states[name]) for name, config in configs.items()}
+    return Backup(max(bounds.last_seq, store.last_seq()), consumers, chain(blocks, [END]))
+
+
+def _tar_members(file: IO[bytes]) -> Iterator[_TarMember]:
+    try:
+        with tarfile.open(fileobj=io.BufferedReader(_Decompressor(file)), mode="r|") as tar:
+            for member in tar:
+                if member.size > TAR_MEMBER_BYTES_MAX:
+                    raise ValueError(f"{member.name!r} in the archive is above {TAR_MEMBER_BYTES_MAX >> 20} MiB")
+                if member.isfile() and (content := tar.extractfile(member)) is not None:
+                    yield _TarMember(member.name.replace("\\", "/").split("/"), content.read())
+            # tarfile takes a file that is cut between two members as complete. A whole one ends with two empty blocks.
+            if tar.fileobj.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
+                raise ValueError("unexpected EOF")
+    except tarfile.TarError as error:
+        raise ValueError(f"the file is truncated or not a stream backup ({error})") from None
