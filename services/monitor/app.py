@@ -12,6 +12,8 @@ from typing import Final
 import uvicorn
 from starlette.applications import Starlette
 
+from services.monitor.cluster.pages import ClusterPages
+from services.monitor.connections_loop import HttpConnection
 from services.monitor.control_loop import serve_control
 from services.monitor.dashboard.board_loop import Board
 from services.monitor.fleet import Fleet
@@ -89,12 +91,16 @@ def _site(plan: RolePlan, fleet: Fleet) -> Site:
     site.add("/ui/data", board.data)
     site.add("/why/permission", why.permission)
     site.add("/why/delivery", why.delivery)
+    cluster = ClusterPages(fleet)
+    site.add("/safe-to-stop", cluster.safe_to_stop)
+    site.add("/why/quorum", cluster.why_quorum)
+    site.add("/why/stall", cluster.why_stall)
     return site
 
 
 def _config(app: Starlette) -> uvicorn.Config:
     config = uvicorn.Config(
-        app, http="h11", ws="none", loop="asyncio", lifespan="off", log_config=None, access_log=False,
+        app, http=HttpConnection, ws="none", loop="asyncio", lifespan="off", log_config=None, access_log=False,
         server_header=False, proxy_headers=False, backlog=BACKLOG_CONNECTIONS, limit_concurrency=CONCURRENT_MAX,
         timeout_keep_alive=IDLE_S, timeout_graceful_shutdown=CLOSING_S,
     )  # fmt: skip

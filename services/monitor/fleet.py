@@ -81,7 +81,7 @@ class Fleet:
         """
         body = {name: value for name, value in (options or {}).items() if value}
         if server in ("", self.own.id, self.own.name):
-            return [await self._ask_one(what, body, self.own)]
+            return [await self.ask_one(what, body, self.own)]
         members = await self.members()
         if server == ALL:
             return await self._ask_all(what, body, members)
@@ -89,15 +89,16 @@ class Fleet:
         if not found:
             names = ", ".join(member.name for member in members)
             raise NoSuchServerError(f"No server {server}; there are: {names}")
-        return [await self._ask_one(what, body, found[0])]
+        return [await self.ask_one(what, body, found[0])]
 
     async def members(self) -> list[Member]:
         """Every server, this node's first, then by name. Without an answer of the router only this node's."""
-        told = await self._ask_one("SERVERZ", {}, self.own)
+        told = await self.ask_one("SERVERZ", {}, self.own)
         others = [Member(each["id"], each["name"]) for each in (told.data or {}).get("servers", ())]
         return [self.own, *sorted(others, key=lambda member: (member.name, member.id))]
 
-    async def _ask_one(self, what: str, body: Mapping[str, Any], member: Member) -> Told:
+    async def ask_one(self, what: str, body: Mapping[str, Any], member: Member) -> Told:
+        """Asks one server whose id is known."""
         if what in _SUBJECT_OF_ALL:
             return (await self._ask_all(what, {**body, "server_name": member.name, "exact_match": True}, [member]))[0]
         within_s = OWN_WITHIN_S if member == self.own else OTHERS_WITHIN_S

@@ -19,6 +19,8 @@ _LINKS: Final = (
     ("gatewayz", "Gateways"),
     ("raftz", "Raft groups"),
     ("healthz", "Health"),
+    ("safe-to-stop", "Can this node be stopped?"),
+    ("why/quorum", "Groups without all their replicas"),
     ("metrics", "Metrics for Prometheus"),
     ("debug/vars", "Variables"),
 )

@@ -8,7 +8,7 @@ from typing import Any, Final
 from starlette.requests import Request
 
 from services.monitor.answers import Answer, page_of
-from services.monitor.fleet import Fleet, Told
+from services.monitor.fleet import Fleet, NoSuchServerError
 from services.shared.records.record import replace
 from services.shared.wire.json_text import compact
 
@@ -45,7 +45,10 @@ class Why:
 
     async def _there(self, receiver: dict[str, Any], subject: str) -> dict[str, Any]:
         options = {"account": receiver["account"], "subject": subject, "arrived": True}
-        told: Told = (await self._fleet.ask("WHYDELIVERY", options, server=receiver["server_id"]))[0]
+        try:
+            [told] = await self._fleet.ask("WHYDELIVERY", options, server=receiver["server_id"])
+        except NoSuchServerError:
+            return {"unknown": "this monitoring port does not show that server"}
         data = told.data
         if not data:
             return {"unknown": told.error}  # a server without this question, or one that is gone

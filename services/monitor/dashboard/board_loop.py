@@ -7,9 +7,12 @@ import json
 import time
 from typing import Any, Final
 
+import msgspec
 from starlette.requests import Request
 
 from services.monitor.answers import Answer
+from services.monitor.cluster.reports_loop import jetstream_reports, router_report
+from services.monitor.dashboard.cluster import cluster_figures
 from services.monitor.dashboard.figures import (
     account_figures,
     consumer_count,
@@ -17,6 +20,7 @@ from services.monitor.dashboard.figures import (
     has_jetstream,
     server_figures,
     slow_figures,
+    source_figures,
     stream_figures,
 )
 from services.monitor.dashboard.page import dashboard_page
@@ -52,7 +56,7 @@ class Board:
         """`/ui/data`: the figures as JSON."""
         async with self._asking:
             if time.monotonic_ns() - self._asked_ns >= FRESH_NS:
-                self._told = json.dumps(await self._figures()).encode()
+                self._told = json.dumps(msgspec.to_builtins(await self._figures())).encode()
                 self._asked_ns = time.monotonic_ns()
         return Answer(200, self._told, "application/json", {"Cache-Control": "no-store"})
 
@@ -64,6 +68,14 @@ class Board:
         )  # fmt: skip
         self._consumers = consumer_count(streams)
         servers = server_figures(statistics, health)
+        present = [each.server for each in statistics if not each.error]
+        reports = await asyncio.gather(*(router_report(self._fleet, server) for server in present))
+        routers = {server.name: report for server, report in zip(present, reports, strict=True) if report}
+        listed = {server["name"]: "error" not in server for server in servers}
+        cluster = cluster_figures(
+            routers, await jetstream_reports(self._fleet), own=self._fleet.own.name, listed=listed
+        )
+        servers += [{"id": name, "name": name, "error": "missing"} for name in cluster.missing]
         cut = sum(each.get("slow_consumers", 0) for each in servers)
         if cut != self._cut:
             options = {"state": 1, "sort": "stop", "limit": CLOSED_MAX, "auth": True}
@@ -73,6 +85,9 @@ class Board:
             "cluster": ((listener[0].data or {}).get("cluster") or {}).get("name", ""),
             "now_ms": time.time_ns() // 1_000_000,
             "servers": servers,
+            "nodes": cluster.nodes,
+            "groups": cluster.groups,
+            "sources": source_figures(streams),
             "accounts": account_figures(accounts),
             "slow": self._slow,
             "jetstream": has_jetstream(streams),

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 
+from services.monitor.cluster.sources import sources_of
 from services.monitor.fleet import Told
 
 SLOW: Final = "Slow Consumer"
@@ -18,7 +19,10 @@ CONSUMERS_MAX: Final = 50
 def server_figures(statistics: Sequence[Told], health: Sequence[Told]) -> list[dict[str, Any]]:
     """One entry for each server, also for those that did not answer, which have an `error`."""
     by_id = {each.server.id: each for each in health}
-    return [_server(told, by_id.get(told.server.id)) for told in statistics]
+    # A server that was killed and restarted is still known under its old id.
+    answering = {told.server.name for told in statistics if not told.error}
+    current = [told for told in statistics if not (told.error and told.server.name in answering)]
+    return [_server(told, by_id.get(told.server.id)) for told in current]
 
 
 def _server(told: Told, health: Told | None) -> dict[str, Any]:
@@ -101,6 +105,32 @@ def stream_figures(told: Sequence[Told]) -> list[dict[str, Any]]:
         }
         for (account, name), (leader, stream) in sorted(found.items())
     ][:STREAMS_MAX]  # fmt: skip
+
+
+class SourceFigures(TypedDict):
+    """A mirror or source."""
+
+    account: str
+    stream: str
+    origin: str
+    lag: int
+    problem: str
+
+
+def source_figures(told: Sequence[Told]) -> list[SourceFigures]:
+    """Those with a problem first."""
+    found = [
+        SourceFigures(
+            account=account,
+            stream=name,
+            origin=f"{each.name} {each.external.api}".strip(),
+            lag=each.lag,
+            problem=each.problem,
+        )
+        for (account, name), (_, stream) in sorted(_streams(told).items())
+        for each in sources_of(stream)
+    ]
+    return sorted(found, key=lambda each: not each["problem"])[:STREAMS_MAX]
 
 
 def consumer_figures(told: Sequence[Told]) -> list[dict[str, Any]]:

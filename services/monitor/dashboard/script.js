@@ -97,15 +97,43 @@ const drawMap = (servers) => {
   $("map-text").textContent = edges.size ? `${size} servers, ${edges.size} pairs of them connected; a thicker line carries more` : "No routes to other servers";
 };
 
+const roleMemory = (data, server) => {
+  const node = data.nodes.find((each) => each.name === server.name);
+  return node ? Object.values(node.memory).reduce((total, each) => total + each, 0) : server.memory || 0;
+};
+const groupBadge = (group) => !group.has_quorum ? ["bad", "no quorum"] : group.healthy < group.replicas ? ["warn", "degraded"] : ["good", "ok"];
+
+const showCluster = (data) => {
+  const roles = [...new Set(data.nodes.flatMap((node) => Object.keys(node.memory)))];
+  fill($("nodes"), [
+    ["Server", "", (n) => n.name],
+    ["Disk free", "", (n) => n.disk ? `${bytes(n.disk.free_bytes)} of ${bytes(n.disk.total_bytes)}` : ""],
+    ["WAL", "", (n) => n.disk ? bytes(n.disk.wal_bytes) : ""],
+    ...roles.map((role) => [role, "", (n) => role in n.memory ? bytes(n.memory[role]) : ""]),
+  ], data.nodes, "No natsfleet node answers");
+  fill($("groups"), [
+    ["Group", "", (g) => g.stream || "meta group"], ["Account", "text", (g) => g.account],
+    ["Quorum", "text", (g) => make("span", { class: groupBadge(g)[0] }, groupBadge(g)[1])],
+    ["Replicas", "", (g) => `${g.healthy} of ${g.replicas}`], ["Leader", "text", (g) => g.leader],
+    ["Lag", "", (g) => count(g.lag)], ["Problems", "text", (g) => g.problems.join("; ")],
+  ], data.groups, "This node runs no JetStream");
+  fill($("sources"), [
+    ["Stream", "", (s) => s.stream], ["Account", "text", (s) => s.account], ["Origin", "text", (s) => s.origin], ["Lag", "", (s) => count(s.lag)],
+    ["State", "text", (s) => make("span", { class: s.problem ? "bad" : "good" }, s.problem || "connected")],
+  ], data.sources, "No stream has a mirror or source");
+};
+
 const show = (data) => {
   rates(data);
   const servers = data.servers.sort((one, other) => one.name.localeCompare(other.name, "en", { numeric: true })), sick = servers.filter((each) => badge(each)[0] !== "good");
   $("title").textContent = data.cluster ? `Cluster ${data.cluster}` : data.own;
   document.title = `${sick.length ? `${sick.length} unhealthy, ` : ""}${data.cluster || data.own}`;
-  $("state").className = `state ${sick.length ? (sick.some((each) => each.error) ? "bad" : "warn") : "good"}`;
-  const state = sick.length ? `${sick.length} of ${servers.length} servers need attention: ${sick.slice(0, 5).map((each) => each.name).join(", ")}` : `${servers.length === 1 ? "The server is" : `All ${servers.length} servers are`} healthy`;
+  const troubled = data.groups.some((group) => groupBadge(group)[0] !== "good") || data.sources.some((source) => source.problem);
+  $("state").className = `state ${sick.length ? (sick.some((each) => each.error) ? "bad" : "warn") : troubled ? "warn" : "good"}`;
+  const state = sick.length ? `${sick.length} of ${servers.length} servers need attention: ${sick.slice(0, 5).map((each) => each.name).join(", ")}` : `${servers.length === 1 ? "The server is" : `All ${servers.length} servers are`} healthy${troubled ? ", but replicas or sources need attention" : ""}`;
   if ($("state").textContent !== state) $("state").textContent = state;
   const totals = [
+    ["Servers present", `${servers.filter((each) => !each.error).length} of ${servers.length}`],
     ["Received", `${count(sum(servers, "in_msgs_s"))}/s`], ["Sent", `${count(sum(servers, "out_msgs_s"))}/s`],
     ["Received data", `${bytes(sum(servers, "in_bytes_s"))}/s`], ["Sent data", `${bytes(sum(servers, "out_bytes_s"))}/s`],
     ["Connections", count(sum(servers, "connections"))], ["Subscriptions", count(sum(servers, "subscriptions"))],
@@ -118,12 +146,13 @@ const show = (data) => {
     drawRate();
   }
   drawMap(servers);
+  showCluster(data);
   fill($("servers"), [
     ["Server", "", (s) => s.name], ["Health", "text", (s) => make("span", { class: badge(s)[0] }, badge(s)[1])],
     ["Connections", "", (s) => count(s.connections || 0)], ["Subscriptions", "", (s) => count(s.subscriptions || 0)],
     ["Received/s", "", (s) => count(s.in_msgs_s)], ["Sent/s", "", (s) => count(s.out_msgs_s)], ["Sent data/s", "", (s) => bytes(s.out_bytes_s)],
     ["CPU", "", (s) => { const span = make("span"); span.append(make("meter", { min: 0, max: 100 * (s.cores || 1), value: s.cpu || 0, "aria-hidden": "true" }), `${Math.round(s.cpu || 0)} %`); return span; }],
-    ["Memory", "", (s) => bytes(s.memory || 0)], ["Slow", "", (s) => count(s.slow_consumers || 0)],
+    ["Memory", "", (s) => bytes(roleMemory(data, s))], ["Slow", "", (s) => count(s.slow_consumers || 0)],
     ["Up", "", (s) => age(data.now_ms - s.started_ms)],
   ], [...sick, ...servers.filter((each) => !sick.includes(each))], "No server answers", (s, title) => s.error && !["Server", "Health"].includes(title));
   fill($("accounts"), [

@@ -10,11 +10,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Any, Final
 
+import msgspec
 from prometheus_client.metrics_core import Metric
 
+from services.monitor.metrics.cluster import replication_metrics, router_metrics
 from services.monitor.metrics.exposition import ALONE, ROWS_MAX, Row, metric
 from services.monitor.metrics.readings import epoch_s, round_trip_s
 from services.monitor.metrics.streams import left_out, stream_metrics
+from services.shared.member.reports import JetStreamReport, Process, RouterReport
 from services.shared.runtime.node_usage import RoleUsage
 from services.shared.telemetry.release import PRODUCT_VERSION
 
@@ -35,7 +38,17 @@ _CERTIFICATES: Final = {"cluster": "cluster", "gateway": "gateway", "leaf": "lea
 def families(views: Views, processes: Iterable[RoleUsage]) -> list[Metric]:
     """All metrics of a node. `views` are those named in `page.NATIVE_VIEWS`."""
     found = [made for section in SECTIONS for made in section(views)]
-    found += _processes(list(processes))
+    # Separately started roles report their own processes.
+    by_role: dict[str, RoleUsage | Process] = {}
+    if views.get("nodez"):
+        router = msgspec.convert(views["nodez"], RouterReport)
+        found += router_metrics(router)
+        by_role |= {process.role: process for process in router.processes}
+    if views.get("groupz"):
+        jetstream = msgspec.convert(views["groupz"], JetStreamReport)
+        found += replication_metrics(jetstream)
+        by_role |= {jetstream.process.role: jetstream.process} if jetstream.process else {}
+    found += _processes(list((by_role | {process.role: process for process in processes}).values()))
     found.append(_left_out(views))
     return found
 
@@ -154,6 +167,12 @@ def _leafnodes(views: Views) -> Iterator[Metric]:
     rows = _oldest(views["leafz"]["leafs"], "id")
     labelled = [({"remote": row["name"], "account": row["account"], "cid": str(row["id"])}, row) for row in rows]
     yield from _connections("leafnode", "a leaf node connection", labelled, pending="")
+    # Not limited to ROWS_MAX: a leafnode without a row would count as missing.
+    inbound = {(row["name"], row["account"]) for row in views["leafz"]["leafs"] if not row.get("is_spoke")}
+    connected = [({"remote": name, "account": account}, 1) for name, account in sorted(inbound)]
+    yield metric(
+        "gauge", "natsfleet_leafnode_connected", "1 for each leafnode of which this node is the hub.", connected
+    )
 
 
 def _connections(
@@ -179,8 +198,8 @@ def _oldest(rows: Iterable[dict[str, Any]], number: str) -> list[dict[str, Any]]
     return sorted(rows, key=itemgetter(number))[:ROWS_MAX]
 
 
-def _processes(processes: Sequence[RoleUsage]) -> Iterator[Metric]:
-    def rows(value: Callable[[RoleUsage], float]) -> list[Row]:
+def _processes(processes: Sequence[RoleUsage | Process]) -> Iterator[Metric]:
+    def rows(value: Callable[[RoleUsage | Process], float]) -> list[Row]:
         return [({"role": process.role}, value(process)) for process in processes]
 
     yield metric("counter", "natsfleet_process_cpu_seconds_total", "Processor time of a role.", rows(lambda p: p.cpu_s))

@@ -18,13 +18,29 @@ from services.monitor.fleet import ALL, NOT_FOUND, UNAVAILABLE, Fleet, NoSuchSer
 if TYPE_CHECKING:
     from services.shared.runtime.node_usage import RoleUsage
 
-NATIVE_VIEWS: Final = ("varz", "expvarz", "healthz", "accstatz", "routez", "gatewayz", "leafz", "jsz")
+NATIVE_VIEWS: Final = (
+    "varz",
+    "expvarz",
+    "healthz",
+    "accstatz",
+    "routez",
+    "gatewayz",
+    "leafz",
+    "jsz",
+    "nodez",
+    "groupz",
+)
 """The views that the metrics rest on."""
 EXPORTER_VIEWS: Final = (
     "varz", "subsz", "connz", "healthz", "accstatz", "routez", "gatewayz", "leafz", "accountz", "jsz",
 )  # fmt: skip
-OF_STREAMS: Final[Mapping[str, Mapping[str, Any]]] = {"healthz": {"status": "unavailable"}, "jsz": {}}
-"""Views that the role with the streams gives, and what stands for them while it is away: all others are there."""
+OPTIONAL_VIEWS: Final[Mapping[str, Mapping[str, Any]]] = {
+    "healthz": {"status": "unavailable"},
+    "jsz": {},
+    "groupz": {},
+    "nodez": {},
+}
+"""Substitutes for views that are missing while the jetstream_node is down, or that nats-server does not have."""
 ACCOUNTS_MAX: Final = 256
 """Accounts of which details are asked for, each by a request."""
 
@@ -50,7 +66,7 @@ class Metrics:
         self._processes = processes
 
     async def page(self, request: Request) -> Answer:
-        """The metrics of this node, or with `server` of another one, which has no figures of its processes."""
+        """The metrics of this node, or with `server` of another one."""
         query = request.query_params
         names, server, prefix = query.get("names", ""), query.get("server", ""), query.get("prefix", "")
         if names not in ("", "exporter"):
@@ -90,8 +106,8 @@ class Metrics:
 
     async def _view(self, name: str, server: str) -> Any:
         told = await self._told(name, server, self._options.get(name, {}))
-        if told.code == UNAVAILABLE and name in OF_STREAMS:
-            return OF_STREAMS[name]
+        if told.code == UNAVAILABLE and name in OPTIONAL_VIEWS:
+            return OPTIONAL_VIEWS[name]
         if told.error:
             raise UnansweredError(f"{name} of {told.server.name}: {told.error}")
         return told.data

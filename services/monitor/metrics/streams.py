@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from prometheus_client.metrics_core import Metric
 
+from services.monitor.cluster.sources import sources_of
 from services.monitor.metrics.exposition import ALONE, ROWS_MAX, metric
 
 View = Mapping[str, Any]
@@ -113,11 +114,14 @@ def _streams(streams: Sequence[Labelled]) -> Iterator[Metric]:
     for name, text, of in _OF_STREAM:
         rows = [(labels, stream["state"].get(of, 0)) for labels, stream in streams]
         yield metric("gauge", f"natsfleet_stream_{name}", text, rows)
-    behind = [
-        ({**labels, "origin": copied["name"]}, copied["lag"])
+    sources = [
+        ({**labels, "origin": source.name, **({"api": source.external.api} if source.external.api else {})}, source)
         for labels, stream in streams
-        for copied in (*stream.get("sources", ()), *([stream["mirror"]] if "mirror" in stream else ()))
+        for source in sources_of(stream)
     ]
+    connected = [(labels, not source.problem) for labels, source in sources]
+    yield metric("gauge", "natsfleet_stream_source_up", "1 while a mirror or source hears its origin.", connected)
+    behind = [(labels, source.lag) for labels, source in sources]
     yield metric("gauge", "natsfleet_stream_lag_messages", "Messages that a copy is behind its origin.", behind)
 
 
@@ -136,6 +140,10 @@ def _consumers(streams: Sequence[Labelled]) -> Iterator[Metric]:
     for name, text, of in _OF_CONSUMER:
         rows = [(labels, consumer[of]) for labels, consumer in lasting + passing]
         yield metric("gauge", f"natsfleet_consumer_{name}", text, rows)
+    floors = [(labels, consumer["ack_floor"]["stream_seq"]) for labels, consumer in lasting]
+    yield metric("gauge", "natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors)
+    paused = [(labels, consumer.get("paused", False)) for labels, consumer in lasting]
+    yield metric("gauge", "natsfleet_consumer_paused", "1 while a consumer is paused.", paused)
     sent = [(labels, consumer["delivered"]["consumer_seq"]) for labels, consumer in lasting]
     yield metric("counter", "natsfleet_consumer_deliveries_total", "Messages that a consumer has sent.", sent)
 

@@ -111,7 +111,20 @@ def test_every_metric_is_documented() -> None:
     varz, jsz = recorded_page("varz-tls-ws-mqtt"), recorded_page("jsz-single-consumers-config-raft")
     account = jsz["account_details"][0] | {"reserved_memory": 1, "reserved_storage": 1}
     account["stream_detail"][0] |= {"cluster": {}, "mirror": {"name": "ORIGIN", "lag": 0}}
-    names = {name for name, _ in told(varz=varz, jsz=jsz | {"account_details": [account]})}
+    nodez = {
+        "version": "1",
+        "has_jetstream": True,
+        "processes": [],
+        "expiries": [{"kind": "certificate", "name": "a.pem", "time_s": 1}],
+        "unreachable_routes": [],
+        "leaf_remotes": 0,
+        "leaf_remotes_connected": 0,
+    }
+    replica = {"leader": "a", "followers": [{"name": "b", "is_current": True}]}
+    group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica}
+    groupz = {"name": "a", "reachable": {}, "groups": [group, group | {"stream": "S"}]}
+    samples = told(varz=varz, jsz=jsz | {"account_details": [account]}, nodez=nodez, groupz=groupz)
+    names = {re.sub(r"_(bucket|count|sum)$", "", name) for name, _ in samples}
     page = (Path(__file__).parents[4] / "docs" / "metrics.md").read_text(encoding="utf-8")
     assert set(re.findall(r"`(natsfleet_\w+)`", page)) == names
 

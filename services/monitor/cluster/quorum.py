@@ -1,0 +1,108 @@
+"""Merges the nodes' reports into the quorum of each Raft group. A replica counts only if it and its leader agree."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from services.shared.member.reports import Group, JetStreamReport, Replica
+
+
+class ReplicaHealth(msgspec.Struct, frozen=True):
+    """`problem` is empty for a replica that counts towards the quorum. `lag` is in Raft entries."""
+
+    server: str
+    problem: str
+    lag: int
+
+
+class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
+    """One group. `account` and `stream` are empty for the meta group."""
+
+    group: str
+    account: str
+    stream: str
+    storage: str
+    leader: str
+    quorum_needed: int
+    configured_replicas: int
+    replicas: list[ReplicaHealth]
+    is_changing: bool
+
+    @property
+    def healthy(self) -> list[str]:
+        """The servers whose replicas count."""
+        return [replica.server for replica in self.replicas if not replica.problem]
+
+    @property
+    def is_degraded(self) -> bool:
+        """Whether a replica is unhealthy or missing."""
+        return len(self.healthy) < max(len(self.replicas), self.configured_replicas)
+
+    @property
+    def has_quorum(self) -> bool:
+        """Whether it has a leader and enough healthy replicas."""
+        return bool(self.leader) and len(self.healthy) >= self.quorum_needed
+
+    def explain(self) -> str:
+        """The state in words."""
+        state = f"is led by {self.leader}" if self.leader else "has no leader"
+        counts = (
+            f"{len(self.healthy)} of {len(self.replicas)} replicas are healthy, a quorum needs {self.quorum_needed}"
+        )
+        notes = [f"{replica.server}: {replica.problem}" for replica in self.replicas if replica.problem]
+        if len(self.replicas) < self.configured_replicas:
+            notes.append(f"It is configured for {self.configured_replicas} replicas; add a node")
+        return ". ".join([f"{self.group[0].upper()}{self.group[1:]} {state}; {counts}", *notes]) + "."
+
+
+def quorums(reports: Sequence[JetStreamReport]) -> list[GroupQuorum]:
+    """Every group that any node knows of."""
+    nodes = {report.name: report for report in reports}
+    views: defaultdict[str, dict[str, Group]] = defaultdict(dict)
+    for report in reports:
+        for group in report.groups:
+            views[group.title][report.name] = group
+    return [_quorum(each, nodes) for each in views.values()]
+
+
+def _quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamReport]) -> GroupQuorum:
+    replicas = {name: view.replica for name, view in views.items() if view.replica is not None}
+    term = max((replica.term for replica in replicas.values()), default=0)
+    leader = next((name for name, each in replicas.items() if each.leader == name and each.term == term), "")
+    group = views[leader] if leader else next(iter(views.values()))
+    leading = replicas[leader] if leader else Replica(voters=group.peers)
+    members = sorted({*leading.voters, *(peer for view in views.values() for peer in view.peers)})
+    followers = {follower.name: follower for follower in leading.followers}
+
+    def problem(name: str) -> str:
+        if name not in nodes:
+            return "the node is unreachable"
+        if nodes[name].is_lame_duck:
+            return "the node is shutting down"
+        if nodes[name].storage_error:
+            return nodes[name].storage_error
+        if name not in replicas:
+            return "the node has not opened its replica"
+        if replicas[name].problem or not leader:
+            return replicas[name].problem or "it has no leader"
+        if name not in leading.voters:
+            return "this replica is not a voter yet"
+        is_current = name in followers and followers[name].is_current and replicas[name].term == term
+        return "" if name == leader or is_current else "this replica is behind its leader"
+
+    return GroupQuorum(
+        group=group.title,
+        account=group.account,
+        stream=group.stream,
+        storage=group.storage,
+        leader=leader,
+        quorum_needed=len(leading.voters) // 2 + 1,
+        configured_replicas=group.configured_replicas,
+        replicas=[
+            ReplicaHealth(name, problem(name), followers[name].lag if name in followers else 0) for name in members
+        ],
+        is_changing=leading.is_changing or members != leading.voters or any(view.is_moving for view in views.values()),
+    )
