@@ -11,7 +11,7 @@ BIN := $(VENV)/bin
 PYTHON_SOURCES := $(shell find services -name '*.py')
 RUST_SOURCES := $(shell find engine -path engine/target -prune -o \( -name '*.rs' -o -name Cargo.toml \) -print) engine/Cargo.lock
 
-.PHONY: again up build test oracle faults lint tools bench lock clean help check-prerequisites check-test-prerequisites
+.PHONY: again up cluster wheel build test oracle faults lint tools bench lock clean help check-prerequisites check-test-prerequisites
 
 help: ## What each target does
 	@grep -hE '^[a-z-]+:.*?## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/'
@@ -58,16 +58,31 @@ build: $(VENV)/.native $(BIN)/natsfleet $(VENV)/.bytecode ## Build the engine in
 up: build ## Build and start one node with JetStream: clients on 4222, monitoring on 8222, data in ./data. ARGS="-p 4333" adds flags
 	@exec $(BIN)/natsfleet up $(ARGS)
 
+cluster: build ## Build and start the three nodes of docker-compose.yml as plain processes, with data in ./data/cluster
+	@exec deploy/cluster/run $(BIN)/natsfleet data/cluster
+
+# Installed as in the image, with only the run-time dependencies.
+.tools/installed/.wheel: $(VENV)/.native $(shell find services -type f -not -name '*.pyc' -not -name '*.so')
+	@rm -rf dist
+	. $(BIN)/activate && CARGO_PROFILE_RELEASE_LTO=$$(cat $(VENV)/.native) maturin build --release --locked --quiet --out dist
+	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
+	@$(@D)/bin/python -m pip uninstall --quiet --quiet --yes natsfleet
+	@$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --constraint requirements.lock dist/*.whl
+	@touch $@
+
+wheel: .tools/installed/.wheel ## Build a wheel into ./dist, and install it for the tests of the containers
+
 test: check-test-prerequisites ## Build, then run every check and every test of natsfleet
-	@$(MAKE) --no-print-directory --jobs=2 build tools LTO=off
+	@$(MAKE) --no-print-directory --jobs=2 build tools wheel LTO=off
 	.ci/stages
 
 oracle: check-test-prerequisites build tools ## Check the tests' expectations against nats-server alone
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m pytest -q -n 4 --dist loadfile -m real tests
 
-faults: check-test-prerequisites build tools ## What J1 to J17 promise while nodes fail, in minutes. CYCLES=20 goes on longer
+faults: check-test-prerequisites build tools wheel ## What J1 to J17 promise while nodes fail, in minutes. CYCLES=20 goes on longer
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or edge_outage or large_objects"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes"
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-groups -- --runs $$(($(CYCLES) * 100))
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-groups -- --operator 1 --runs 10000
 

@@ -1,45 +1,84 @@
-# Three nodes that keep streams together. Clients may come to any of them, and are told of the others.
+# Three JetStream nodes (docs/howto/run-a-cluster.md).
 #
-#   NATS_TOKEN=secret docker compose up
-#   nats --server nats://secret@127.0.0.1:4222,nats://secret@127.0.0.1:4223 stream add ORDERS --subjects 'ORDERS.*' --replicas 3 --defaults
-x-node: &node
-  build:
-    context: .
-    dockerfile: deploy/Dockerfile
-  image: natsfleet
-  command: ["-c", "/etc/natsfleet/cluster.conf"]
-  healthcheck:
-    test: ["CMD", "natsfleet", "status", "/var/lib/natsfleet"]
-    interval: 5s
-    timeout: 3s
-    start_period: 5s
-    retries: 3
-  # Clients and the lead of streams are moved away before the node goes.
-  stop_signal: SIGUSR2
-  stop_grace_period: 45s
-  restart: unless-stopped
-  read_only: true
-  tmpfs:
-    - /tmp
-
+#   docker compose up                      clients need no credentials; ports on loopback only
+#   NATS_TOKEN=secret docker compose up    clients need the token; client ports on all interfaces
+#   docker compose --profile monitoring --profile edge up
+#
+# deploy/compose has the nodes' settings, and override files for operator mode and for one container per role.
 services:
+  # Generates the secrets on the first start.
+  init:
+    extends: {file: deploy/compose/nodes.yml, service: container}
+    build:
+      context: .
+      dockerfile: deploy/Dockerfile
+      args: [BUILDER_IMAGE, RUNTIME_IMAGE]
+    entrypoint: [natsfleet, init]
+    command:
+      - .
+      - --routes=n1:6222,n2:6222,n3:6222
+      - --leafnodes=n1:7422,n2:7422,n3:7422
+      - --host=${NATS_HOST:-127.0.0.1}
+    healthcheck: {disable: true}
+    volumes: ["secrets:/etc/natsfleet/secrets", "edge-secrets:/etc/natsfleet/edge-secrets"]
+
   n1:
-    <<: *node
-    environment: {NODE_NAME: n1, NATS_TOKEN: "${NATS_TOKEN:?the token that clients have to show}"}
-    ports: ["4222:4222", "127.0.0.1:8222:8222"]
-    volumes: ["n1:/var/lib/natsfleet"]
+    extends: {file: "deploy/compose/ports${NATS_TOKEN:+-token}.yml", service: n1}
+    depends_on: {init: {condition: service_completed_successfully}}
   n2:
-    <<: *node
-    environment: {NODE_NAME: n2, NATS_TOKEN: "${NATS_TOKEN}"}
-    ports: ["4223:4222", "127.0.0.1:8223:8222"]
-    volumes: ["n2:/var/lib/natsfleet"]
+    extends: {file: "deploy/compose/ports${NATS_TOKEN:+-token}.yml", service: n2}
+    depends_on: {init: {condition: service_completed_successfully}}
   n3:
-    <<: *node
-    environment: {NODE_NAME: n3, NATS_TOKEN: "${NATS_TOKEN}"}
-    ports: ["4224:4222", "127.0.0.1:8224:8222"]
-    volumes: ["n3:/var/lib/natsfleet"]
+    extends: {file: "deploy/compose/ports${NATS_TOKEN:+-token}.yml", service: n3}
+    depends_on: {init: {condition: service_completed_successfully}}
+
+  edge:
+    profiles: [edge]
+    extends: {file: deploy/compose/nodes.yml, service: server}
+    depends_on: {init: {condition: service_completed_successfully}}
+    command: [-c, "edge/edge${NATS_TOKEN:+-token}.conf"]
+    environment: {EDGE_NAME: edge}
+    ports: ["127.0.0.1:4225:4222", "127.0.0.1:8225:8222"]
+    volumes: ["edge:/var/lib/natsfleet", "edge-secrets:/etc/natsfleet/edge-secrets:ro"]
+  edge-streams:
+    profiles: [edge]
+    image: ${NATS_BOX_IMAGE:-natsio/nats-box:0.19.7}
+    depends_on:
+      edge: {condition: service_healthy}
+      n1: {condition: service_healthy}
+      n2: {condition: service_healthy}
+      n3: {condition: service_healthy}
+    entrypoint: [sh, /edge/create-streams]
+    # The CLI takes a user without a password as a token.
+    environment: {NATS_URL: "edge:4222", NATS_USER: "${NATS_TOKEN:-}"}
+    volumes: ["./deploy/edge:/edge:ro"]
+
+  prometheus:
+    profiles: [monitoring]
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    command: [--config.file=/etc/prometheus/prometheus.yml, --storage.tsdb.path=/prometheus]
+    ports: ["127.0.0.1:9090:9090"]
+    volumes: ["./deploy/prometheus:/etc/prometheus:ro", "prometheus:/prometheus"]
+    restart: unless-stopped
+  grafana:
+    profiles: [monitoring]
+    image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
+    environment:
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_AUTH_BASIC_ENABLED: "false"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/natsfleet.json
+    ports: ["127.0.0.1:3000:3000"]
+    volumes:
+      - ./deploy/grafana/dashboards:/etc/grafana/provisioning/dashboards:ro
+      - ./deploy/grafana/datasources:/etc/grafana/provisioning/datasources:ro
+    restart: unless-stopped
 
 volumes:
   n1:
   n2:
   n3:
+  secrets:
+  edge:
+  edge-secrets:
+  prometheus:

@@ -10,6 +10,14 @@ import os
 import sys
 
 ROLES = ("router", "jetstream_node", "resolver", "monitor")
+TOOLS = {
+    "admin": "services.tools.admin",
+    "health": "services.tools.probe",
+    "init": "services.tools.init.app",
+    "migrate": "services.tools.migrate.app",
+    "rolling-upgrade": "services.tools.upgrade.app",
+}
+
 USAGE = """\
 Usage: natsfleet COMMAND [FLAGS]
 
@@ -23,7 +31,15 @@ Usage: natsfleet COMMAND [FLAGS]
   status [DIR ...]  say which roles serve, by the readiness records in DIR (default ./data); exit code 0 if all do
   store inspect|verify|export DIR
                     read the JetStream store of a stopped node; `natsfleet store --help` has the details
-  version           print the versions
+  health [URL]      ask /healthz; exit code 0 if it is ok
+  init DIR          generate the secrets of a cluster
+  admin check|drain|balance|finalize NODE
+                    move Raft leaders, or finalize an upgrade
+  rolling-upgrade compose|systemd|processes
+                    replace the nodes of a cluster one at a time
+  migrate --from URL --to URL
+                    move an account's streams and consumers from a running nats-server
+  version [--json]  print the versions
 
 FLAGS are nats-server's; `natsfleet server --help` lists them.
 Separately started roles find each other when they are given the same configuration.
@@ -60,6 +76,13 @@ def main(arguments: list[str] | None = None) -> int:
 
             # Loaded by name, as roles are: it needs the engine, and this process forks nothing afterwards.
             return int(import_module("services.jetstream_node.store_command.app").run_store(flags))
+        case tool if tool in TOOLS:
+            from importlib import import_module
+
+            return int(import_module(TOOLS[tool]).main(flags))
+        case "version" if flags == ["--json"]:
+            _print_versions()
+            return 0
         case "version" | "--version" | "-v":
             print(f"{PRODUCT} {PRODUCT_VERSION}, compatible with {SERVER_PROGRAM} {COMPATIBLE_RELEASE}")
             return 0
@@ -70,6 +93,19 @@ def main(arguments: list[str] | None = None) -> int:
             print(f"{PRODUCT}: {f'unknown command {command!r}' if command else 'no command given'}", file=sys.stderr)
             print(USAGE, end="", file=sys.stderr)
             return 1
+
+
+def _print_versions() -> None:
+    import json
+
+    from services.shared.telemetry.release import PRODUCT_VERSION, STORE_FORMAT_MAX
+    from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
+
+    print(
+        json.dumps(
+            {"version": PRODUCT_VERSION, "cluster_protocol": CLUSTER_PROTOCOL, "store_format_max": STORE_FORMAT_MAX}
+        )
+    )
 
 
 def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = False) -> int:

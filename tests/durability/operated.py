@@ -23,15 +23,15 @@ class Operated:
     def __init__(self, fleet, count=3, *, options=None):
         self.fleet = fleet
         self.names = [f"n{number}" for number in range(1, count + 1)]
-        self._routes = addresses(*self.names)
+        self.routes = addresses(*self.names)
         self._options = options or {}
 
     def start(self, *names, clustered=True, jetstream=""):
-        routes = ", ".join(f'"nats://{address}"' for address in self._routes.values())
+        routes = ", ".join(f'"nats://{address}"' for address in self.routes.values())
         for name in names or self.names:
             config = ACCOUNTS + self.fleet.jetstream(name, jetstream)
             if clustered and len(self.names) > 1:
-                config += f'cluster {{ name: C, listen: "{self._routes[name]}", routes: [{routes}] }}'
+                config += f'cluster {{ name: C, listen: "{self.routes[name]}", routes: [{routes}] }}'
             self.fleet.start(name, config, monitoring=True, **self._options.get(name, {}))
         return self
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import itertools
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import TypeVar
 
 import trio
@@ -42,6 +43,22 @@ async def eventually_in_asyncio(condition: Callable[[], Awaitable[Value]], *, wi
         assert waited_s < within_s, f"waited {within_s} s for {condition.__qualname__}, last saw {value!r}"
         await asyncio.sleep(min(max(POLL_S, waited_s * PATIENCE), PAUSE_MAX_S))
     return value
+
+
+def eventually_blocking(condition: Callable[[], Value], *, within_s: float = 60.0, what: str = "") -> Value:
+    """`eventually` for tests without an event loop."""
+    start = time.monotonic()
+    while not (value := condition()):
+        assert time.monotonic() - start < within_s, f"waited {within_s} s for {what or 'a condition'}"
+        time.sleep(PAUSE_MAX_S)
+    return value
+
+
+async def paced(per_second: float) -> AsyncIterator[int]:
+    """Counts from 1 at no more than this rate, for a steady load under asyncio."""
+    for number in itertools.count(1):
+        yield number
+        await asyncio.sleep(1 / per_second)
 
 
 async def holds(condition: Callable[[], Awaitable[bool]], *, for_s: float, what: str = "") -> None:

@@ -5,6 +5,7 @@ Packets between parted nodes are lost without a word, as with a broken switch; n
 
 from __future__ import annotations
 
+import ctypes
 import itertools
 import os
 import random
@@ -15,6 +16,7 @@ from contextlib import contextmanager, suppress
 NOBODY = "02:00:00:00:00:01"
 """A hardware address that no node has."""
 FIRST_HOST = 10
+CLONE_NEWNET = 0x40000000
 _numbers = itertools.count()
 
 
@@ -99,3 +101,19 @@ def separate_networks(nodes: Iterable[str]) -> Iterator[SeparateNetworks]:
         yield networks
     finally:
         networks.remove()
+
+
+@contextmanager
+def private_network() -> Iterator[None]:
+    """Gives this thread, and what it starts, a loopback of its own, so that fixed ports are free.
+
+    Not for trio, whose cached worker threads would stay in the wrong namespace.
+    """
+    libc = ctypes.CDLL(None, use_errno=True)
+    with open("/proc/thread-self/ns/net") as original:
+        assert libc.unshare(CLONE_NEWNET) == 0, "network namespaces need root"
+        try:
+            _ip("link set lo up")
+            yield
+        finally:
+            assert libc.setns(original.fileno(), CLONE_NEWNET) == 0

@@ -98,6 +98,7 @@ class Server:
         network: str = "",
         subcommand: str = "server",
         wrapper: Sequence[str] = (),
+        executable: str = "",
     ) -> None:
         self.kind = kind
         self.host = listen.rpartition(":")[0]
@@ -120,7 +121,9 @@ class Server:
                 subcommand, *flags, environment=environment, cwd=REPOSITORY, output=self._log_path, network=network
             )
             if is_warm
-            else self._executed([*within(network), *wrapper, *kind.command(), *flags], environment)
+            else self._executed(
+                [*within(network), *wrapper, *([executable] if executable else kind.command()), *flags], environment
+            )
         )
 
     def _executed(self, command: list[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:

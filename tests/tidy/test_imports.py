@@ -21,7 +21,7 @@ ATTRIBUTES: Final = frozenset(
 """The same, hidden in modules that are otherwise harmless."""
 
 MAY_TOUCH_THE_WORLD: Final = re.compile(
-    r"services/(shared/runtime/.*|cli/.*|.*/?(app|__main__|[a-z0-9_]+_loop)\.py)", re.ASCII
+    r"services/(shared/runtime/.*|cli/.*|tools/.*|.*/?(app|__main__|[a-z0-9_]+_loop)\.py)", re.ASCII
 )
 
 

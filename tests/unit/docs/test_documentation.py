@@ -42,7 +42,7 @@ def test_named_commands_of_natsfleet_exist() -> None:
     usage = subprocess.run(
         [sys.executable, "-m", "services.cli.main", "help"], cwd=ROOT, capture_output=True, text=True, check=True
     ).stdout
-    known = set(re.findall(r"^  ([a-z_]+) ", usage, re.MULTILINE))
+    known = set(re.findall(r"^  ([a-z_-]+) ", usage, re.MULTILINE))
     assert commands("natsfleet") <= known
     assert {"server", "status"} <= commands("natsfleet")
 

@@ -1,0 +1,11 @@
+# Published ports without NATS_TOKEN: loopback only.
+services:
+  n1:
+    extends: {file: nodes.yml, service: n1}
+    ports: ["127.0.0.1:4222:4222", "127.0.0.1:7422:7422", "127.0.0.1:8222:8222"]
+  n2:
+    extends: {file: nodes.yml, service: n2}
+    ports: ["127.0.0.1:4223:4222", "127.0.0.1:7423:7422", "127.0.0.1:8223:8222"]
+  n3:
+    extends: {file: nodes.yml, service: n3}
+    ports: ["127.0.0.1:4224:4222", "127.0.0.1:7424:7422", "127.0.0.1:8224:8222"]

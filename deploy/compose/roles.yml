@@ -1,0 +1,48 @@
+# One container per role: docker compose -f docker-compose.yml -f deploy/compose/roles.yml up
+# n1 to n3 only hold a node's network namespace and ports, so that each role can restart without the others.
+x-network: &network
+  entrypoint: [sh, -c, "trap 'exit 0' USR2; sleep infinity & wait", sh]
+x-n1: &n1
+  extends: {file: deploy/compose/nodes.yml, service: n1}
+  network_mode: service:n1
+  depends_on: [n1]
+x-n2: &n2
+  extends: {file: deploy/compose/nodes.yml, service: n2}
+  network_mode: service:n2
+  depends_on: [n2]
+x-n3: &n3
+  extends: {file: deploy/compose/nodes.yml, service: n3}
+  network_mode: service:n3
+  depends_on: [n3]
+
+services:
+  n1: *network
+  n1-router:
+    <<: *n1
+    entrypoint: [natsfleet, router]
+  n1-jetstream:
+    <<: *n1
+    entrypoint: [natsfleet, jetstream_node]
+  n1-monitor:
+    <<: *n1
+    entrypoint: [natsfleet, monitor]
+  n2: *network
+  n2-router:
+    <<: *n2
+    entrypoint: [natsfleet, router]
+  n2-jetstream:
+    <<: *n2
+    entrypoint: [natsfleet, jetstream_node]
+  n2-monitor:
+    <<: *n2
+    entrypoint: [natsfleet, monitor]
+  n3: *network
+  n3-router:
+    <<: *n3
+    entrypoint: [natsfleet, router]
+  n3-jetstream:
+    <<: *n3
+    entrypoint: [natsfleet, jetstream_node]
+  n3-monitor:
+    <<: *n3
+    entrypoint: [natsfleet, monitor]

@@ -1,0 +1,135 @@
+# The rules assume that node, account and stream names are unique among the scraped servers.
+groups:
+  - name: natsfleet
+    rules:
+      - alert: NatsfleetNodeDown
+        expr: up{job="natsfleet"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes."
+      - alert: NatsfleetNodeMissing
+        expr: min by (node) (natsfleet_jetstream_node_up) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Other nodes do not reach {{ $labels.node }}."
+      - alert: NatsfleetRouteDown
+        expr: natsfleet_routes_unreachable > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot connect a configured route."
+      - alert: NatsfleetNodeUnhealthy
+        expr: natsfleet_healthy == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is unhealthy; /healthz has the reason."
+      - alert: NatsfleetRoleRestarted
+        expr: |
+          changes(natsfleet_process_start_time_seconds[15m])
+          > on (instance) group_left changes(natsfleet_process_start_time_seconds{role="supervisor"}[15m])
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.role }} process of {{ $labels.instance }} restarted; see the log."
+      - alert: NatsfleetMetaQuorumLost
+        expr: natsfleet_jetstream_meta_quorum == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no meta leader; see /why/quorum."
+      - alert: NatsfleetStreamQuorumLost
+        expr: min by (account, stream) (natsfleet_stream_quorum) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has no quorum from at least one node; see /why/quorum."
+      - alert: NatsfleetStreamUnderReplicated
+        expr: max by (account, stream) (natsfleet_stream_replicas_missing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} has fewer current replicas than configured."
+      - alert: NatsfleetReplicaLagging
+        expr: max by (account, stream, replica) (natsfleet_stream_replica_lag_entries) > 1000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.replica }} is far behind in stream {{ $labels.account }} > {{ $labels.stream }}."
+      - alert: NatsfleetFrequentElections
+        expr: increase(natsfleet_jetstream_elections_total[10m]) > 3 * (natsfleet_jetstream_streams + 1)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps winning elections; check the network and disks of its peers."
+      - alert: NatsfleetQuorumRecovered
+        expr: increase(natsfleet_jetstream_recoveries_total[1h]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} recovered a group after a lost quorum; its newest messages may be lost."
+      - alert: NatsfleetReplicaQuarantined
+        expr: natsfleet_jetstream_quarantined_replicas > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has files in quarantine; inspect them with natsfleet store."
+      - alert: NatsfleetDiskFull
+        expr: natsfleet_jetstream_storage_failing == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full or refuses writes."
+      - alert: NatsfleetDiskLow
+        expr: natsfleet_jetstream_disk_free_bytes / natsfleet_jetstream_disk_bytes < 0.1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has less than 10 % free."
+      - alert: NatsfleetFsyncSlow
+        expr: histogram_quantile(0.99, rate(natsfleet_jetstream_fsync_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The p99 fsync latency of {{ $labels.instance }} is above 250 ms."
+      - alert: NatsfleetWalLarge
+        expr: natsfleet_jetstream_wal_bytes > 2 * 2^30
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The WAL of {{ $labels.instance }} is above 2 GiB; checkpoints are failing or too slow."
+      - alert: NatsfleetConsumerStalled
+        expr: |
+          max by (account, stream, consumer) (
+            natsfleet_consumer_pending_messages + natsfleet_consumer_unacknowledged_messages > 0
+            and changes(natsfleet_consumer_ack_floor_sequence[5m]) == 0
+            and natsfleet_consumer_paused == 0
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The ack floor of {{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }} does not move; see /why/stall."
+      - alert: NatsfleetSourceSilent
+        expr: min by (account, stream, origin, api) (natsfleet_stream_source_up) == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} hears nothing from its origin {{ $labels.origin }}."
+      - alert: NatsfleetLeafnodeMissing
+        expr: |
+          count by (account, remote) (last_over_time(natsfleet_leafnode_connected[1d]))
+          unless on (account, remote) natsfleet_leafnode_connected
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Leafnode {{ $labels.remote }} was connected within the last day and is gone."
+      - alert: NatsfleetHubUnreachable
+        expr: natsfleet_leafnode_remotes_connected < natsfleet_leafnode_remotes
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is cut off from its hub."
+      - alert: NatsfleetCredentialExpiring
+        expr: min by (kind, name) (natsfleet_expiry_time_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} expires within 14 days."

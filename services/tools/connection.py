@@ -1,0 +1,90 @@
+"""A NATS client connection from command-line options."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import ssl
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+from urllib.parse import unquote, urlsplit
+
+import nats.errors
+from nats.aio.client import Client
+
+from services.tools.command import CommandError, progress
+
+_FILES: Final = {
+    "creds": "credentials file",
+    "nkey": "nkey seed file",
+    "ca": "CA certificate",
+    "cert": "client certificate",
+    "key": "key of the client certificate",
+}
+RECONNECT_ATTEMPTS: Final = 30
+
+
+def add_credential_options(parser: argparse.ArgumentParser, prefix: str = "") -> None:
+    """`--PREFIXcreds` and so on. Without a prefix they default to the variables of the `nats` CLI."""
+    for name, text in _FILES.items():
+        default = None if prefix else os.environ.get(f"NATS_{name.upper()}") or None
+        parser.add_argument(f"--{prefix}{name}", dest=prefix + name, metavar="FILE", default=default, help=text)
+
+
+def without_credentials(urls: str) -> str:
+    """Comma-separated URLs as they may be shown or stored."""
+    return ",".join(_split(url)[0] for url in urls.split(","))
+
+
+def _split(url: str) -> list[str]:
+    """The URL without credentials, followed by nothing, a token, or user and password."""
+    scheme, separator, rest = url.strip().partition("://")
+    login, _, address = (rest if separator else scheme).rpartition("@")
+    port = "" if address.rpartition("]")[2].count(":") else ":4222"
+    return [f"{scheme if separator else 'nats'}://{address}{port}", *map(unquote, login.split(":", 1) if login else ())]
+
+
+@asynccontextmanager
+async def connect(urls: str, options: Mapping[str, str | None], prefix: str = "") -> AsyncIterator[Client]:
+    """`options` are the parsed arguments. Raises CommandError with the cause."""
+    files = {name: options[prefix + name] for name in _FILES}
+    shown, login = without_credentials(urls), _split(urls.split(",")[0])[1:]
+    client, errors = Client(), list[Exception]()
+
+    async def on_error(error: Exception) -> None:
+        errors[:] = [error]
+        if client.is_connected:
+            progress(f"{shown}: {error}")
+
+    for path in filter(None, files.values()):
+        open(path, "rb").close()  # The client would not notice a missing file until the server asks for it.
+    try:
+        tls = None
+        if files["ca"] or files["cert"] or urlsplit(shown).scheme == "tls":
+            tls = ssl.create_default_context(cafile=files["ca"])
+            if files["cert"]:
+                tls.load_cert_chain(files["cert"], files["key"])
+        await client.connect(
+            shown.split(","),
+            name="natsfleet",
+            error_cb=on_error,
+            tls=tls,
+            token=login[0] if len(login) == 1 else None,
+            user=login[0] if len(login) == 2 else None,
+            password=login[1] if len(login) == 2 else None,
+            user_credentials=files["creds"],
+            nkeys_seed=files["nkey"],
+            connect_timeout=5,
+            reconnect_time_wait=1,
+            max_reconnect_attempts=1,
+        )
+    except Exception as error:  # A malformed seed or credentials file raises errors of several libraries.
+        cause = errors[0] if errors else error
+        raise CommandError(f"cannot connect to {shown}: {str(cause) or type(cause).__name__}") from None
+    client.options["max_reconnect_attempts"] = RECONNECT_ATTEMPTS
+    try:
+        yield client
+    finally:
+        with suppress(nats.errors.Error, OSError):
+            await client.close()

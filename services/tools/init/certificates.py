@@ -1,0 +1,59 @@
+"""A private CA, and the certificate of the hub's leafnode listener."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from services.tools.init.directory import SecretsDirectory
+
+CA_LIFETIME: Final = timedelta(days=3650)
+HUB_LIFETIME: Final = timedelta(days=730)
+CLOCK_SKEW: Final = timedelta(days=1)
+_PEM: Final = serialization.Encoding.PEM
+_CA_NAME: Final = x509.Name.from_rfc4514_string("CN=natsfleet leafnode CA")
+
+
+def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> str:
+    """Renews `hub.pem` for these hosts, and returns the CA's certificate."""
+    ca_key = _key(directory, "ca")
+
+    def sign(builder: x509.CertificateBuilder, lifetime: timedelta) -> str:
+        now = datetime.now(UTC)
+        builder = builder.issuer_name(_CA_NAME).serial_number(x509.random_serial_number())
+        builder = builder.not_valid_before(now - CLOCK_SKEW).not_valid_after(now + lifetime)
+        return builder.sign(ca_key, hashes.SHA256()).public_bytes(_PEM).decode()
+
+    ca = x509.CertificateBuilder().subject_name(_CA_NAME).public_key(ca_key.public_key())
+    ca = ca.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+    hub = x509.CertificateBuilder().subject_name(x509.Name.from_rfc4514_string("CN=natsfleet hub"))
+    hub = hub.public_key(_key(directory, "hub").public_key())
+    hub = hub.add_extension(x509.SubjectAlternativeName(map(_host_name, dict.fromkeys(hosts))), critical=False)
+    hub = hub.add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+    directory.write("hub.pem", sign(hub, HUB_LIFETIME))
+    return directory.keep("ca.pem", lambda: sign(ca, CA_LIFETIME))
+
+
+def _key(directory: SecretsDirectory, name: str) -> ec.EllipticCurvePrivateKey:
+    def generate() -> str:
+        key = ec.generate_private_key(ec.SECP256R1())
+        return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode()
+
+    key = serialization.load_pem_private_key(directory.keep(f"{name}-key.pem", generate).encode(), None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise ValueError(f"{name}-key.pem is not an EC key")
+    return key
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(host))
+    except ValueError:
+        return x509.DNSName(host)

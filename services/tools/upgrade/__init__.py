@@ -1,0 +1,1 @@
+"""`deploy/rolling-upgrade`. Standard library only, so that it runs from a checkout without a build."""

@@ -1,0 +1,79 @@
+"""The command line of `deploy/rolling-upgrade`, which is also `natsfleet rolling-upgrade`."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+
+from services.tools.command import CommandError, exclusive, exit_code_of
+from services.tools.upgrade.checks import Tolerances
+from services.tools.upgrade.compose import Compose
+from services.tools.upgrade.deployment import Deployment, Node
+from services.tools.upgrade.journal import Journal
+from services.tools.upgrade.processes import Processes
+from services.tools.upgrade.rollout import Rollout
+from services.tools.upgrade.systemd import Systemd
+
+
+def main(arguments: list[str]) -> int:
+    """Returns the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="rolling-upgrade",
+        description="Replaces the nodes of a cluster one at a time. Run the same command again to resume.",
+    )
+    parser.add_argument("deployment", choices=("compose", "systemd", "processes"))
+    goal = parser.add_mutually_exclusive_group(required=True)
+    goal.add_argument("--to", metavar="BUILD", help="an image, a virtual environment, or a natsfleet executable")
+    goal.add_argument("--rollback", action="store_true", help="return to the builds before the last upgrade")
+    goal.add_argument("--finalize", action="store_true", help="allow the newest stored format; rules out a rollback")
+    parser.add_argument(
+        "--node",
+        action="append",
+        type=_node,
+        metavar="NODE=MONITOR_URL",
+        help="once per node: [SSH_HOST:]UNIT or a pid file. compose finds its nodes",
+    )
+    parser.add_argument("--dry-run", action="store_true", help="run the checks and show the plan")
+    parser.add_argument("--timeout", type=float, default=600, metavar="SECONDS", help="for each wait (default: 600)")
+    parser.add_argument("--allow-r2-pause", action="store_true", help="accept that groups of two replicas pause")
+    parser.add_argument("--allow-memory-loss", action="store_true", help="accept that R1 memory streams are emptied")
+    parser.add_argument("--state", type=Path, default=Path("rolling-upgrade.json"), help="default: %(default)s")
+    parser.add_argument(
+        "--link", default="/opt/natsfleet", help="systemd: the link to the build (default: %(default)s)"
+    )
+    parser.add_argument("--sudo", action="store_true", help="systemd: run commands through sudo")
+    options = parser.parse_args(arguments)
+    if options.node and options.deployment == "compose":
+        parser.error("compose takes no --node")
+    return exit_code_of(parser.prog, lambda: _run(options))
+
+
+def _node(text: str) -> Node:
+    handle, _, url = text.rpartition("=")
+    if not handle or not url.startswith(("http://", "https://")):
+        raise argparse.ArgumentTypeError(f"{text!r} is not NODE=http://HOST:PORT")
+    return Node(handle, url.rstrip("/"))
+
+
+def _run(options: argparse.Namespace) -> None:
+    with exclusive(options.state):
+        journal, nodes = Journal(options.state), options.node or []
+        deployment: Deployment
+        if options.deployment == "compose":
+            deployment = compose = Compose()
+            nodes = compose.nodes()
+        elif options.deployment == "systemd":
+            deployment = systemd = Systemd(options.link, sudo=options.sudo)
+            systemd.check_links(nodes)
+        else:
+            deployment = Processes(journal.launches)
+        if not nodes or any(len(set(column)) < len(nodes) for column in zip(*nodes, strict=True)):
+            raise CommandError("name each node once, with --node or the compose label natsfleet.node")
+        tolerances = Tolerances(options.allow_r2_pause, options.allow_memory_loss)
+        rollout = Rollout(deployment, nodes, journal, tolerances, timeout_s=options.timeout)
+        if options.finalize:
+            rollout.finalize(dry_run=options.dry_run)
+        elif options.rollback:
+            rollout.roll_back(dry_run=options.dry_run)
+        else:
+            rollout.upgrade(options.to, dry_run=options.dry_run)

@@ -1,0 +1,171 @@
+"""Replaces nodes one at a time. An upgrade, a resumed upgrade and a rollback differ only in the builds they want."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from services.tools.command import CommandError, progress
+from services.tools.probe import probe
+from services.tools.upgrade.checks import BuildInfo, Tolerances, Verdict, build_objection, read_verdict, stop_objection
+from services.tools.upgrade.deployment import Deployment, Node
+from services.tools.upgrade.journal import Journal
+
+POLL_S: Final = 0.25
+PROGRESS_S: Final = 5.0
+PREFLIGHT_S: Final = 5.0
+"""Long enough for an election. A cluster that is unhealthy for longer is refused before any change."""
+
+
+class Rollout:
+    """`timeout_s` bounds each wait for the cluster."""
+
+    def __init__(
+        self,
+        deployment: Deployment,
+        nodes: Sequence[Node],
+        journal: Journal,
+        tolerances: Tolerances,
+        *,
+        timeout_s: float,
+    ) -> None:
+        if journal.replacing not in ("", *(node.handle for node in nodes)):
+            raise CommandError(f"the last run stopped at {journal.replacing}, which is not among the nodes")
+        self._deployment = deployment
+        self._nodes = sorted(nodes, key=lambda node: node.handle != journal.replacing)
+        self._journal = journal
+        self._tolerances = tolerances
+        self._timeout_s = timeout_s
+
+    def upgrade(self, build: str, *, dry_run: bool) -> None:
+        """Brings all nodes to one build."""
+        current = self._preflight()
+        wanted = {node: self._deployment.resolve(node, build) for node in self._nodes}
+        if self._journal.is_finished and wanted != current:
+            self._journal.previous = {node.handle: each for node, each in current.items()}
+        self._roll(current, wanted, dry_run=dry_run)
+
+    def roll_back(self, *, dry_run: bool) -> None:
+        """Brings each node to the build that it ran before the last upgrade."""
+        previous = self._journal.previous
+        if unknown := [node.handle for node in self._nodes if node.handle not in previous]:
+            raise CommandError(f"the state file has no earlier build of {', '.join(unknown)}; name one with --to")
+        self._roll(self._preflight(), {node: previous[node.handle] for node in self._nodes}, dry_run=dry_run)
+
+    def finalize(self, *, dry_run: bool) -> None:
+        """Lets the cluster write its newest format."""
+        if not self._journal.is_finished:
+            raise CommandError("finish or roll back the upgrade before finalizing")
+        self._preflight()
+        progress("Would finalize the stored format" if dry_run else self._admin(self._nodes[0], "finalize"))
+
+    def _preflight(self) -> dict[Node, str]:
+        """The builds of all nodes but the one that an earlier run left unfinished."""
+        nodes, current = [node for node in self._nodes if node.handle != self._journal.replacing], {}
+        # With that node down, an R2 stream makes the others unhealthy too.
+        for node in () if self._journal.replacing else nodes:
+            self._wait(f"{node.handle} is not healthy", partial(_health_problem, node), PREFLIGHT_S)
+        for node in nodes:
+            current[node] = self._deployment.current_build(node)
+        return current
+
+    def _roll(self, current: Mapping[Node, str], wanted: Mapping[Node, str], *, dry_run: bool) -> None:
+        pending = [node for node in self._nodes if current.get(node) != wanted[node]]
+        for node in pending:
+            version = self._check_build(node, wanted[node])
+            progress(f"{node.handle}: {current.get(node, 'interrupted')} -> {wanted[node]} ({version})")
+            if not self._journal.replacing:
+                self._wait_until_safe(node, PREFLIGHT_S)
+                self._admin(node, "check")
+            for stream in _verdict(node)["would_pause"]:
+                progress(f"  R1 stream '{stream['account']} > {stream['stream']}' pauses during the restart")
+        if dry_run:
+            return progress(f"Dry run: {len(pending)} node(s) would be replaced.")
+        for number, node in enumerate(pending, 1):
+            progress(f"[{number}/{len(pending)}] {node.handle}")
+            try:
+                self._replace(node, wanted[node])
+            except CommandError as error:
+                raise CommandError(
+                    f"{error}\nNo further node was touched. Run again to resume, or use --rollback."
+                ) from None
+        for node in self._nodes:
+            progress(f"Rebalancing {node.handle}: {self._admin(node, 'balance')}")
+        self._journal.is_finished = True
+        self._journal.save()
+        progress(f"Done: replaced {len(pending)} node(s).")
+
+    def _check_build(self, node: Node, build: str) -> str:
+        try:
+            info: BuildInfo = json.loads(self._deployment.version(node, build))
+        except ValueError:
+            raise CommandError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
+        for other in self._nodes:
+            if reason := build_objection(info, _verdict(other)):
+                raise CommandError(f"refusing {build}: {reason}")
+        return f"version {info['version']}"
+
+    def _replace(self, node: Node, build: str) -> None:
+        journal = self._journal
+        if journal.replacing != node.handle or not _health_problem(node):
+            self._wait_until_safe(node, self._timeout_s)
+            progress(f"  safe to stop; {self._admin(node, 'drain')}")
+        self._wait_until_safe(node, self._timeout_s)
+        journal.replacing, journal.is_finished = node.handle, False
+        journal.save()
+        progress("  lame duck mode")
+        self._deployment.stop(node)
+        if probe(f"{node.monitor_url}/healthz?js-enabled-only=true").status == 200:
+            self._deployment.start(node, build)
+            raise CommandError(
+                f"{node.monitor_url} answered while {node.handle} was stopped, so it is another node's URL"
+            )
+        progress("  starting")
+        self._deployment.start(node, build)
+
+        def problem() -> str:
+            if report := self._deployment.exit_report(node):
+                raise CommandError(f"{node.handle} did not start: {report}")
+            return next(filter(None, map(_health_problem, [node, *self._nodes])), "")
+
+        self._wait("the cluster has not caught up", problem, self._timeout_s)
+        journal.replacing = ""
+        journal.save()
+        progress("  caught up")
+
+    def _wait_until_safe(self, node: Node, timeout_s: float) -> None:
+        def objection() -> str:
+            verdict = _verdict(node)
+            is_down_already = node.handle == self._journal.replacing and verdict["error"]
+            return "" if is_down_already else stop_objection(verdict, self._tolerances)
+
+        self._wait(f"{node.handle} is not safe to stop", objection, timeout_s)
+
+    def _wait(self, what: str, problem: Callable[[], str], timeout_s: float) -> None:
+        start_s = shown_s = time.monotonic()
+        while reason := problem():
+            now_s = time.monotonic()
+            if now_s - start_s >= timeout_s:
+                raise CommandError(f"{what}: {reason}")
+            if now_s - shown_s >= PROGRESS_S:
+                shown_s = now_s
+                progress(f"  waiting, {what}: {reason}")
+            time.sleep(POLL_S)
+
+    def _admin(self, node: Node, action: str) -> str:
+        verdict = _verdict(node)
+        if verdict["error"]:
+            raise CommandError(f"{node.handle}: {verdict['error']}")
+        return self._deployment.admin(node, [action, "--", verdict["server"]])
+
+
+def _verdict(node: Node) -> Verdict:
+    return read_verdict(probe(f"{node.monitor_url}/safe-to-stop"))
+
+
+def _health_problem(node: Node) -> str:
+    response = probe(f"{node.monitor_url}/healthz")
+    return "" if response.status == 200 else response.text or f"status {response.status}"

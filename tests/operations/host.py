@@ -1,0 +1,128 @@
+"""What an operator has on the host: builds, commands and monitoring ports."""
+
+import json
+import os
+import re
+import shutil
+import socketserver
+import subprocess
+import sys
+import threading
+from contextlib import contextmanager
+
+from services.tools.probe import probe
+from tests.kit.eventually import eventually_blocking
+from tests.kit.servers import REPOSITORY
+from tests.kit.tools import find_tool
+
+INSTALLED = REPOSITORY / ".tools" / "installed"
+MONITORS = (8222, 8223, 8224)
+_FORWARDER = """#!{python} -IS
+import json, socket, sys
+link = socket.create_connection(("127.0.0.1", {port}))
+link.sendall(json.dumps(sys.argv[1:]).encode() + b"\\n")
+output, error = json.load(link.makefile())
+print(output)
+sys.exit(error)
+"""
+
+
+def installed_build():
+    assert (INSTALLED / "bin" / "natsfleet").exists(), "missing: the installed wheel. Get it with: make wheel"
+    return INSTALLED
+
+
+def derived_build(folder, *, starts=True, **release):
+    """A copy of the installed wheel with other constants in release.py, or with a JetStream role that cannot start."""
+    [package] = installed_build().glob("lib/*/site-packages/services")
+    shutil.copytree(package, folder / "services")
+    constants = folder / "services/shared/telemetry/release.py"
+    for name, value in release.items():
+        constants.write_text(re.sub(rf"(?m)^{name}: Final = .*", f"{name} = {value!r}", constants.read_text()))
+    if not starts:
+        (folder / "services/jetstream_node/app.py").write_text("import a_missing_dependency\n")
+    script = f"import sys\nsys.path.insert(0, {str(folder)!r})\nfrom services.cli.main import main\nsys.exit(main())\n"
+    write_program(folder / "bin/natsfleet", f"#!{INSTALLED}/bin/python\n{script}")
+    return folder
+
+
+def write_program(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+    path.chmod(0o755)
+
+
+def run(*command, fails=False, cwd=None, stdin="", **environment):
+    """Both outputs of a command that has only PATH and these variables."""
+    done = subprocess.run(
+        list(map(str, command)),
+        env={"PATH": os.environ["PATH"], **environment},
+        cwd=cwd,
+        input=stdin,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=400,
+    )
+    assert bool(done.returncode) == fails, f"{command} ended with {done.returncode}:\n{done.stdout}"
+    return done.stdout
+
+
+def nats(*words, server="127.0.0.1:4222", fails=False):
+    return run(
+        find_tool("nats"), "--no-context", "--timeout=10s", "--server", server, *words, fails=fails, HOME="/nonexistent"
+    )
+
+
+def stored(stream, *flags, **where):
+    return json.loads(nats("stream", "info", stream, "--json", *flags, **where))["state"]["messages"]
+
+
+def page(port, path):
+    return probe(f"http://127.0.0.1:{port}{path}")
+
+
+def until_healthy(ports=MONITORS):
+    eventually_blocking(
+        lambda: all(page(port, "/healthz").status == 200 for port in ports), what=f"/healthz on {ports}"
+    )
+
+
+def versions():
+    """Of the three nodes; None for one that is down."""
+    found = [re.search(r'[{,]version="(.*?)"', page(port, "/metrics").text) for port in MONITORS]
+    return [match and match[1] for match in found]
+
+
+@contextmanager
+def tcp_server(address, serve):
+    """Calls `serve` with each connection, in a thread. Yields the port."""
+
+    class Server(socketserver.ThreadingTCPServer):
+        allow_reuse_address = daemon_threads = True
+
+        def finish_request(self, request, client_address):
+            serve(request)
+
+    with Server(address, None) as server:
+        threading.Thread(target=server.serve_forever, args=[0.05], daemon=True).start()
+        try:
+            yield server.server_address[1]
+        finally:
+            server.shutdown()
+
+
+@contextmanager
+def substitute(path, handle):
+    """A program whose arguments go to `handle` in this process. It prints what that returns, or fails with its error."""
+
+    def serve(link):
+        try:
+            answer = [handle(json.loads(link.makefile().readline())) or "", None]
+        except Exception as error:
+            answer = ["", repr(error)]
+        link.sendall(json.dumps(answer).encode())
+
+    with tcp_server(("127.0.0.1", 0), serve) as port:
+        write_program(path, _FORWARDER.format(python=sys.executable, port=port))
+        yield f"{path.parent}:{os.environ['PATH']}"

@@ -1,0 +1,60 @@
+"""The cluster of `make cluster`, and an edge site beside it."""
+
+import os
+import subprocess
+from contextlib import contextmanager
+
+from tests.kit.eventually import eventually_blocking
+from tests.kit.servers import REPOSITORY
+from tests.operations.containers import TOOLS
+from tests.operations.host import MONITORS, run, until_healthy
+
+ROLLING_UPGRADE = REPOSITORY / "deploy/rolling-upgrade"
+NODE_FLAGS = [f"--node=n{number}.pid=http://127.0.0.1:{port}" for number, port in enumerate(MONITORS, 1)]
+
+
+@contextmanager
+def background(command, log, **environment):
+    with log.open("ab") as output:
+        process = subprocess.Popen(
+            command, env={"PATH": os.environ["PATH"], **environment}, cwd=log.parent, stdout=output, stderr=output
+        )
+    try:
+        yield process
+    finally:
+        process.terminate()
+        process.wait(60)
+
+
+@contextmanager
+def plain_cluster(folder, build, script=REPOSITORY / "deploy/cluster/run"):
+    log = folder / "run.log"
+    with background([script, build / "bin/natsfleet", folder], log) as process:
+        try:
+            eventually_blocking(lambda: "is ready" in log.read_text() or process.poll() is not None)
+            assert process.poll() is None
+            yield
+        except BaseException:
+            for each in sorted(folder.glob("*.log")):
+                print(f"--- {each.name}\n{each.read_text()[-3000:]}")
+            raise
+
+
+@contextmanager
+def edge_site(folder, build):
+    (folder / "edge").symlink_to(REPOSITORY / "deploy/edge")
+    listeners = {"CLIENT_LISTEN": "127.0.0.1:4225", "MONITOR_LISTEN": "127.0.0.1:8225"}
+    command = [build / "bin/natsfleet", "server", "-c", "edge/edge.conf"]
+    with background(command, folder / "edge.log", EDGE_NAME="edge", DATA_DIR="edge-data", **listeners):
+        until_healthy([8225])
+        run(
+            folder / "edge/create-streams",
+            PATH=f"{TOOLS}:{os.environ['PATH']}",
+            NATS_URL="127.0.0.1:4225",
+            HOME=str(folder),
+        )
+        yield
+
+
+def roll(folder, *flags, fails=False):
+    return run(ROLLING_UPGRADE, "processes", *NODE_FLAGS, *flags, cwd=folder, fails=fails)

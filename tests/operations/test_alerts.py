@@ -1,0 +1,95 @@
+"""The shipped Prometheus rules and Grafana queries, on the compose cluster with an edge site."""
+
+import json
+import re
+import shutil
+from urllib.parse import quote
+
+from tests.faults.lengths import is_long_run
+from tests.kit.eventually import eventually_blocking
+from tests.kit.servers import REPOSITORY
+from tests.kit.small_disks import fill, small_disk
+from tests.kit.tools import find_tool
+from tests.operations.containers import compose_config
+from tests.operations.host import nats, page, run, stored
+
+PROMETHEUS = REPOSITORY / "deploy/prometheus"
+RULES = (PROMETHEUS / "alerts.yml").read_text()
+EDGE = "127.0.0.1:4225"
+
+
+def query(expression):
+    response = page(9090, f"/api/v1/query?query={quote(expression)}")
+    assert response.status != 400, response.text
+    return json.loads(response.text)["data"]["result"] if response.status == 200 else []
+
+
+def alerts(selector=""):
+    return {each["metric"]["alertname"].removeprefix("Natsfleet") for each in query(f"ALERTS{selector}")}
+
+
+def until_firing(*names):
+    eventually_blocking(lambda: set(names) <= alerts('{alertstate="firing"}'), within_s=180, what=f"{names} to fire")
+
+
+def test_promtool_covers_every_rule():
+    run(find_tool("promtool"), "check", "config", "prometheus.yml", cwd=PROMETHEUS)
+    run(find_tool("promtool"), "test", "rules", "alerts.test.yml", cwd=PROMETHEUS)
+    assert re.findall(r"- alert: (\w+)", RULES) == re.findall(
+        r"- alertname: (\w+)", (PROMETHEUS / "alerts.test.yml").read_text()
+    )
+
+
+def monitored_cluster(folder):
+    """There is no DNS server to find the edge site by. Outside `make faults`, intervals and `for` are shortened."""
+    shutil.copytree(PROMETHEUS, folder)
+    scraping = (folder / "prometheus.yml").read_text().replace('"n3:8222"', '"n3:8222", "edge:8222"')
+    if not is_long_run():
+        scraping = scraping.replace("10s", "2s")
+        (folder / "alerts.yml").write_text(re.sub(r"for: \w+", "for: 2s", RULES))
+    (folder / "prometheus.yml").write_text(scraping)
+    config = compose_config(profiles=["edge", "monitoring"])
+    del config["services"]["grafana"]
+    config["services"]["prometheus"]["entrypoint"] = ["prometheus"]
+    config["services"]["prometheus"]["volumes"][0]["source"] = str(folder)
+    return config
+
+
+def test_alerts_are_quiet_when_idle_and_fire_in_drills(project, tmp_path):
+    project.enter_context(small_disk(project.volume("n1"), megabytes=128))
+    project.up(monitored_cluster(tmp_path / "configuration"))
+    project.until_completed("edge-streams")
+    nats("consumer", "add", "EVENTS_edge", "worker", "--pull", "--defaults")
+    nats("kv", "put", "settings", "colour", "blue")
+    eventually_blocking(lambda: stored("KV_settings", server=EDGE) == 1)
+
+    panels = json.loads((REPOSITORY / "deploy/grafana/dashboards/natsfleet.json").read_text())["panels"]
+    expressions = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
+    for expression in (*expressions, *re.findall(r"natsfleet_\w+", RULES)):
+        eventually_blocking(lambda expression=expression: query(expression), what=f"data for {expression}")
+    seconds, scrapes = (120, 12) if is_long_run() else (8, 4)
+    quiet = f"absent_over_time(ALERTS[{seconds}s]) and on () count_over_time(up[5m]) > {scrapes}"
+    eventually_blocking(lambda: query(quiet) or print(alerts()), within_s=200, what="no alert, pending or firing")
+
+    project.kill("edge")
+    until_firing("LeafnodeMissing")
+    project.start("edge")
+    eventually_blocking(lambda: not alerts())
+    project.networks.part(project.interface("edge"), map(project.interface, ("n1", "n2", "n3")))
+    nats("publish", "--jetstream", "events.edge.door", "open", server=EDGE)
+    assert "blue" in nats("kv", "get", "settings", "colour", server=EDGE)
+    until_firing("SourceSilent", "HubUnreachable")
+    project.networks.mend()
+    eventually_blocking(lambda: stored("EVENTS_edge") == 1, within_s=180)
+
+    filler = fill(project.volume("n1"))
+    until_firing("DiskFull")
+    filler.unlink()
+    project.containers["n1"].execute("sh", "-c", "kill -9 $(grep -l nf-monitor /proc/*/comm | cut -d/ -f3)")
+    until_firing("RoleRestarted")
+
+    project.kill("n3")
+    until_firing("NodeDown", "NodeMissing")
+    eventually_blocking(lambda: not {"MetaQuorumLost", "StreamQuorumLost", "DiskFull"} & alerts())
+    project.kill("n2")
+    until_firing("MetaQuorumLost", "StreamQuorumLost")

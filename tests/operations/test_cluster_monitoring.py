@@ -1,0 +1,145 @@
+"""What the monitoring port and the `nats` CLI say about a cluster."""
+
+import socket
+import time
+from contextlib import ExitStack
+
+import trio
+
+from services.shared.runtime.resource_limits import raise_descriptor_limit
+from tests.durability.operated import ACCOUNTS, Operated
+from tests.kit.browser import browser
+from tests.kit.eventually import eventually, holds
+from tests.kit.jetstream import asker_at
+from tests.kit.jwts import Issuer, account_jwt, preloaded, trusting
+from tests.kit.monitoring import get
+from tests.kit.ports import free_ports
+from tests.kit.tools import Tool
+from tests.operations.samples import take, url
+
+
+async def until_page_has(server, path, text):
+    async def has_text():
+        page = await get(server, path)
+        return page if text in page.text else None
+
+    return await eventually(has_text, within_s=30, what=f"{text!r} in {path}")
+
+
+async def test_dead_node_shows_in_verdict_explanations_and_dashboard(fleet, tmp_path):
+    cluster = Operated(fleet).start()
+    await cluster.seed(num_replicas=3)
+    await cluster.seed("<b&amp;")
+    verdicts = [(await until_page_has(fleet[name], "/safe-to-stop", '"safe": true')) for name in cluster.names]
+    assert {each.status for each in verdicts} == {200}
+    assert [stream["stream"] for each in verdicts for stream in each.json()["would_pause"]] == ["<b&amp;"]
+    assert (await get(fleet["n1"], "/why/quorum")).json()["groups"] == []
+
+    cluster.stop("n3")
+    verdict = await get(fleet["n1"], "/safe-to-stop")
+    assert verdict.status == 503 and [each["stream"] for each in verdict.json()["would_lose_quorum"]] == ["", "ORDERS"]
+    await until_page_has(fleet["n1"], "/why/quorum?account=APP&stream=ORDERS", "2 of 3 replicas are healthy")
+    async with browser(tmp_path / "profile") as page:
+        await page.open(f"http://127.0.0.1:{fleet['n1'].monitor_port}/ui")
+        await page.wait_until("document.querySelector('#state')?.textContent == '1 of 3 servers need attention: n3'")
+        groups = await page.evaluate("document.querySelector('#groups').textContent")
+        assert "<b&amp;" in groups and "n3: the node is unreachable" in groups
+        assert "jetstream" in await page.evaluate("document.querySelector('#nodes').textContent")
+        assert page.complaints == []
+    fleet.kill("n2")
+    await until_page_has(fleet["n1"], "/why/stall?account=APP&stream=ORDERS", "has no leader")
+
+
+async def test_dashboard_expects_the_configured_routes_without_jetstream(fleet):
+    own, absent = (f"127.0.0.1:{port}" for port in free_ports(2))
+    fleet.start(
+        "n1",
+        f'cluster {{ name: C, listen: "{own}", routes: ["nats://{own}", "nats://a:b@{absent}"] }}',
+        monitoring=True,
+    )
+    await until_page_has(fleet["n1"], "/metrics", "natsfleet_routes_unreachable 1.0")
+    assert [each["name"] for each in (await get(fleet["n1"], "/ui/data")).json()["servers"]] == ["n1", absent]
+    assert (await get(fleet["n1"], "/safe-to-stop")).status == 200
+
+
+async def test_every_node_explains_a_stalled_consumer(fleet):
+    cluster = Operated(fleet).start()
+    await cluster.seed()
+    path = "/why/stall?account=APP&stream=ORDERS&consumer=worker"
+    assert [(await get(fleet["n1"], each)).status for each in (path, "/why/stall", "/why/quorum?stream=X")] == [
+        404,
+        400,
+        404,
+    ]
+    async with cluster.asker() as js:
+        await js.consumer("ORDERS", "worker", max_ack_pending=1)
+        await until_page_has(fleet["n1"], path, "no client is pulling")
+        await take(js, "ORDERS", "worker", 1)
+        await js.pull("ORDERS", "worker", 1)
+        for name in cluster.names:
+            await until_page_has(fleet[name], path, "max_ack_pending is reached")
+
+
+async def test_idle_replicas_pass_the_server_check(fleet, tmp_path):
+    await Operated(fleet).start().seed(num_replicas=3)
+    nats = Tool("nats", home=tmp_path, before=["-s", url(fleet["n1"])])
+    await holds(lambda: nats.run("server", "check", "jetstream", "--replica-seen-critical=3s"), for_s=10)
+
+
+async def test_idle_connections_are_closed_and_never_fail_the_health_check(fleet):
+    raise_descriptor_limit()
+    fleet.start("n1", "", monitoring=True)
+    with ExitStack() as stack:
+        for _ in range(1100):
+            idle = stack.enter_context(socket.create_connection(("127.0.0.1", fleet["n1"].monitor_port), timeout=30))
+        idle.sendall(b"GET /healthz HT")
+        assert (await get(fleet["n1"], "/healthz")).status == 200
+        assert idle.recv(1) == b""
+
+
+async def test_account_reports_have_one_answer_from_each_server(fleet, originals):
+    cluster = Operated(fleet).start()
+    routes = f'cluster {{ name: C, listen: "127.0.0.1:-1", routes: ["nats://{cluster.routes["n1"]}"] }}\n'
+    originals.start("theirs", ACCOUNTS + routes)
+    fleet.start("wide", ACCOUNTS + routes + "fleet { routers: 2 }")
+    async with cluster.asker("n2") as watcher, cluster.asker("n3", "sys"):
+        await watcher.client.subscribe("$SYS.>", sid="all")
+        for server in (fleet["n1"], originals["theirs"], *[fleet["wide"]] * 3):
+            async with asker_at(server, "app") as js:
+
+                async def has_all_answers(js=js):
+                    inbox, answers = await js.send("$SYS.REQ.ACCOUNT.PING.CONNZ", b'{"auth": true, "acc": "SYS"}'), []
+                    with trio.move_on_after(1):
+                        while message := await js.client.expect_message():
+                            answers += [message.json()] if message.subject == inbox else []
+                    assert {client["account"] for each in answers for client in each["data"]["connections"]} <= {"APP"}
+                    return sorted(each["server"]["name"] for each in answers) == ["n1", "n2", "n3", "theirs", "wide"]
+
+                await eventually(has_all_answers, within_s=30)
+
+
+async def test_edge_cluster_shows_its_hub_only_if_configured_to(fleet):
+    leaf, route = (f"127.0.0.1:{port}" for port in free_ports(2))
+    peer = f'{ACCOUNTS}cluster {{ name: E, listen: "127.0.0.1:-1", routes: ["nats://{route}"] }}\n'
+    remotes = f'leafnodes {{ remotes: [{{ url: "nats://sys:sys@{leaf}", account: SYS }}] }}'
+    fleet.start("hub", f'{ACCOUNTS}leafnodes {{ listen: "{leaf}" }}', monitoring=True)
+    edge = f'{ACCOUNTS}cluster {{ name: E, listen: "{route}" }}\n{remotes}\n'
+    fleet.start("edge", edge + "fleet { monitor_hub: true }", monitoring=True)
+    fleet.start("peer", peer, monitoring=True)
+    await until_page_has(fleet["hub"], "/connz?server=*", '"edge"')
+    await until_page_has(fleet["edge"], "/connz?server=*", '"hub"')
+    fleet.reload("edge", f"server_name: edge\n{edge}")
+    await until_page_has(fleet["edge"], "/varz?server=hub", "No server hub")
+    for name, other in (("edge", "peer"), ("peer", "edge")):
+        assert set((await until_page_has(fleet[name], "/connz?server=*", f'"{other}"')).json()) == {"edge", "peer"}
+        assert (await get(fleet[name], "/metrics?server=hub")).status == 404
+        assert '"hub"' not in (await get(fleet[name], "/ui/data")).text
+
+
+async def test_expiry_of_an_account_jwt_is_a_metric(fleet):
+    operator, account, expires = Issuer("operator"), Issuer("account"), int(time.time()) + 3600
+    fleet.start(
+        "n1", trusting(operator) + preloaded({account: account_jwt(account, operator, exp=expires)}), monitoring=True
+    )
+    [line] = [line for line in (await get(fleet["n1"], "/metrics")).text.splitlines() if "account_jwt" in line]
+    assert account.public in line and float(line.split()[-1]) == expires

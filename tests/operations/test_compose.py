@@ -1,0 +1,124 @@
+"""docker-compose.yml with its profiles and override files."""
+
+import asyncio
+import json
+import re
+
+import nats as nats_py
+import pytest
+
+from tests.kit.eventually import eventually_blocking, eventually_in_asyncio
+from tests.kit.tools import find_tool
+from tests.operations.containers import compose_config
+from tests.operations.host import nats, page, run, stored
+
+ADD_ORDERS = ("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults")
+NODES = ("n1", "n2", "n3")
+
+
+def public_ports(config):
+    ports = (port for service in config["services"].values() for port in service.get("ports", ()))
+    return {int(port["published"]) for port in ports if port.get("host_ip") != "127.0.0.1"}
+
+
+@pytest.mark.parametrize("overrides", ["", "operator", "roles", "operator roles roles-operator"])
+@pytest.mark.parametrize("profiles", ["", "edge", "monitoring", "edge monitoring"])
+def test_empty_environment_publishes_on_loopback_only(overrides, profiles):
+    config = compose_config(*overrides.split(), profiles=profiles.split())
+    assert config["services"]["n1"]["ports"] and public_ports(config) == set()
+
+
+def test_token_opens_only_the_authenticated_ports():
+    assert public_ports(compose_config(profiles=["*"], NATS_TOKEN="secret")) == {4222, 4223, 4224, 7422, 7423, 7424}
+    assert public_ports(compose_config(NATS_TOKEN="")) == set()
+
+
+def test_plain_cluster_fails_over_and_is_unhealthy_without_quorum(project):
+    project.up(compose_config())
+    nats(*ADD_ORDERS)
+    system = ("--nkey", project.volume("secrets") / "system.nk")
+    assert len(json.loads(nats("server", "list", "3", "--json", *system))) == 3
+    assert "OK" in nats("server", "check", "meta", "--expect=3", "--lag-critical=9", "--seen-critical=5s", *system)
+    route = "exec 3<>/dev/tcp/n2/6222; printf 'CONNECT {}\\r\\n' >&3; timeout 10 cat <&3"
+    assert "Authorization Violation" in project.containers["n1"].execute("bash", "-c", route).stdout
+
+    async def fail_over():
+        client = await nats_py.connect("127.0.0.1:4222", reconnect_time_wait=0.1)
+        assert {url.netloc for url in client.servers} == {f"127.0.0.1:{port}" for port in (4222, 4223, 4224)}
+        await asyncio.to_thread(project.stop, "n1")
+
+        async def has_moved():
+            return client.is_connected and client.connected_url.port != 4222
+
+        await eventually_in_asyncio(has_moved, within_s=20)
+        assert (await client.jetstream().publish("orders", b"1")).seq == 1
+        await client.close()
+
+    asyncio.run(fail_over())
+    assert "lame duck mode" in project.containers["n1"].log.read_text()
+    project.kill("n2")
+    eventually_blocking(lambda: not project.containers["n3"].is_healthy())
+
+    seed = system[1].read_text()
+    project.down()
+    project.up(compose_config())
+    assert (stored("ORDERS"), system[1].read_text()) == (1, seed)
+
+
+def test_token_and_volumes_of_the_first_compose_file_keep_working(project):
+    before, url = compose_config(NATS_TOKEN="secret"), "nats://secret@127.0.0.1:4222"
+    for name in NODES:
+        before["services"][name] |= {
+            "command": ["-c", "/etc/natsfleet/cluster.conf"],
+            "environment": {"NODE_NAME": name, "NATS_TOKEN": "secret"},
+        }
+    project.up(before)
+    nats(*ADD_ORDERS, server=url)
+    nats("publish", "--jetstream", "orders", "kept", server=url)
+    project.stop(*NODES)
+
+    project.up(compose_config(profiles=["edge"], NATS_TOKEN="secret"))
+    project.until_completed("edge-streams")
+    assert stored("ORDERS", server=url) == 1
+    for port in (4222, 4225):
+        assert "Authorization Violation" in nats("stream", "ls", server=f"127.0.0.1:{port}", fails=True)
+    assert project.containers["n1"].execute("natsfleet", "admin", "check", "n2").returncode == 0
+
+
+def test_each_role_restarts_in_its_own_container(project):
+    project.up(compose_config("roles"))
+    nats(*ADD_ORDERS)
+    for count, role in enumerate(("n1-jetstream", "n1-monitor", "n1-router"), 1):
+        project.stop(role)
+        assert not project.containers["n1"].is_healthy()
+        project.start(role)
+        project.until_healthy(*NODES)
+        nats("publish", "--jetstream", "orders", role)
+        assert stored("ORDERS") == count
+    roles = re.findall(r'resident_memory_bytes{role="(\w+)"', page(8222, "/metrics").text)
+    assert {"router", "jetstream", "monitor"} <= set(roles)
+    project.stop("n1", "n1-router", "n1-jetstream", "n1-monitor")
+
+
+@pytest.mark.parametrize("overrides", ["operator", "operator roles roles-operator"])
+def test_operator_mode_serves_an_edge_site_and_accounts_from_nsc(project, overrides, tmp_path):
+    project.up(compose_config(*overrides.split(), profiles=["edge"]))
+    project.until_completed("edge-streams")
+    secrets = project.volume("secrets")
+    assert "Authorization Violation" in nats("stream", "ls", fails=True)
+    nats("publish", "--jetstream", "events.edge.door", "open", server="127.0.0.1:4225")
+    eventually_blocking(lambda: stored("EVENTS_edge", "--creds", secrets / "app.creds") == 1)
+    assert project.containers["n1"].execute("natsfleet", "admin", "drain", "n1").returncode == 0
+
+    for command in (
+        "add operator --url natsfleet.jwt",
+        "import account --file SYS.jwt",
+        "import account --file APP.jwt",
+        "import keys --dir .",
+        "add account TEAM",
+        "add user --account TEAM member",
+        "push --account TEAM --account-jwt-server-url nats://127.0.0.1:4222",
+        f"generate creds --account TEAM --name member --output-file {tmp_path}/member.creds",
+    ):
+        run(find_tool("nsc"), *command.split(), cwd=secrets, HOME=str(tmp_path / "nsc"))
+    nats("publish", "hello", "world", "--creds", tmp_path / "member.creds", server="127.0.0.1:4224")

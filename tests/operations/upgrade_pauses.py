@@ -1,0 +1,60 @@
+"""Measures the pauses of an upgrade and a rollback beside nats-server: `python -m tests.operations.upgrade_pauses [BUILD]`.
+
+Both run the shipped configurations and the same workload. BUILD is the virtual environment to upgrade from. nats-server
+goes from 2.14 to 2.15 and back, by lame duck mode and /healthz.
+"""
+
+import asyncio
+import re
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from services.tools.upgrade.deployment import Node
+from services.tools.upgrade.processes import Processes
+from tests.kit.separate_networks import private_network
+from tests.kit.servers import REPOSITORY, find_real_server
+from tests.kit.tools import find_tool
+from tests.operations.host import derived_build, installed_build, until_healthy, write_program
+from tests.operations.plain_cluster import edge_site, plain_cluster, roll
+from tests.operations.workload import Workload
+
+
+def natsfleet(folder):
+    old = Path(sys.argv[1]).absolute() if sys.argv[1:] else derived_build(folder / "old", PRODUCT_VERSION="0.0.9")
+
+    def there_and_back():
+        roll(folder, "--to", installed_build() / "bin/natsfleet")
+        roll(folder, "--rollback")
+
+    with plain_cluster(folder, old), edge_site(folder, old):
+        return asyncio.run(Workload().during(there_and_back))
+
+
+def nats_server(folder):
+    ours = installed_build() / "bin/natsfleet"
+    for name, server in (("old", find_tool("nats-server-2.14")), ("new", find_real_server())):
+        cases = f'server) shift; exec {folder}/{name}/nats-server "$@";; status) ;; *) {ours} "$@"'
+        write_program(folder / name / "bin/natsfleet", f"#!/bin/sh\ncase $1 in {cases};; esac\n")
+        (folder / name / "nats-server").symlink_to(server)
+    base = shutil.copytree(REPOSITORY / "deploy/cluster", folder / "configs") / "base.conf"
+    base.write_text(re.sub(r"(?m)^fleet .*", "", base.read_text()))
+
+    def there_and_back():
+        processes = Processes({})
+        for build in ("new", "old"):
+            for node in (Node(str(folder / f"n{number}.pid"), "") for number in (1, 2, 3)):
+                processes.current_build(node)
+                processes.stop(node)
+                processes.start(node, str(folder / build / "bin/natsfleet"))
+                until_healthy()
+
+    with plain_cluster(folder, folder / "old", base.with_name("run")), edge_site(folder, folder / "old"):
+        return asyncio.run(Workload().during(there_and_back))
+
+
+if __name__ == "__main__":
+    for drill in (natsfleet, nats_server):
+        with private_network(), tempfile.TemporaryDirectory() as scratch:
+            print(f"{drill.__name__}, longest pause in seconds: {drill(Path(scratch))}", flush=True)

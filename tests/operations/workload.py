@@ -1,0 +1,129 @@
+"""Publishers, pull and push consumers, requests and an edge site, all with the retries of an ordinary application."""
+
+import asyncio
+import time
+from collections import defaultdict
+from contextlib import suppress
+from functools import partial
+from itertools import pairwise
+
+import nats
+from nats.js.api import ConsumerConfig
+
+from tests.kit.eventually import eventually_in_asyncio, paced
+
+RATE = 50
+TIMEOUT_S = 0.5
+HUB = [f"nats://127.0.0.1:{port}" for port in (4222, 4223, 4224)]
+TRANSIENT = (nats.errors.Error, TimeoutError)
+
+
+class Workload:
+    def __init__(self):
+        self._clients = []
+        self._is_publishing = True
+        self._times = defaultdict(list)
+        self._numbers = defaultdict(set)
+
+    async def during(self, operation):
+        """Runs a blocking operation under load and checks that nothing was lost. Returns the longest pause by activity."""
+        js = (await self._connect(HUB)).jetstream()
+        await js.add_stream(name="ORDERS", subjects=["orders"], num_replicas=3)
+        others = [asyncio.create_task(each) for each in await self._receivers()]
+        edge = (await self._connect(["nats://127.0.0.1:4225"])).jetstream()
+        publishers = asyncio.gather(
+            self._publish("publish", js, "orders"), self._publish("edge publish", edge, "events.edge.a")
+        )
+        try:
+            await eventually_in_asyncio(self._is_flowing, within_s=30)
+            start = time.monotonic()
+            await asyncio.to_thread(operation)
+            end = time.monotonic()
+            self._is_publishing = False
+            await asyncio.wait_for(publishers, 30)
+            await eventually_in_asyncio(self._is_delivered, within_s=90)
+            for stream, activity in (("ORDERS", "publish"), ("EVENTS_edge", "edge publish")):
+                assert (await js.stream_info(stream)).state.messages == len(self._numbers[activity])
+        finally:
+            print({name: len(numbers) for name, numbers in self._numbers.items()})
+            for task in (publishers, *others):
+                task.cancel()
+            await asyncio.gather(*(client.close() for client in self._clients), return_exceptions=True)
+        gaps = {
+            name: [b - a for a, b in pairwise([*times, end]) if b > start and a < end]
+            for name, times in self._times.items()
+        }
+        return {name: round(max(each), 2) for name, each in sorted(gaps.items())}
+
+    async def _is_flowing(self):
+        return len(self._times) == 6
+
+    async def _is_delivered(self):
+        numbers = self._numbers
+        return (
+            numbers["publish"] == numbers["pull"] == numbers["push"]
+            and numbers["edge publish"] == numbers["edge to hub"]
+        )
+
+    async def _connect(self, servers):
+        async def ignore(error):
+            """Lost connections are the point of the drill."""
+
+        first = len(self._clients) % len(servers)
+        client = await nats.connect(
+            servers[first:] + servers[:first],
+            dont_randomize=True,
+            reconnect_time_wait=0.1,
+            max_reconnect_attempts=-1,
+            error_cb=ignore,
+        )
+        self._clients.append(client)
+        return client
+
+    def _count(self, activity, number):
+        self._numbers[activity].add(int(number))
+        self._times[activity].append(time.monotonic())
+
+    async def _receivers(self):
+        pull, push, service, requester = [await self._connect(HUB) for _ in range(4)]
+
+        async def echo(message):
+            await message.respond(message.data)
+
+        await service.subscribe("echo", cb=echo)
+        for activity, stream, subject in (("push", "ORDERS", "orders"), ("edge to hub", "EVENTS_edge", "events.>")):
+            await push.jetstream().subscribe(
+                subject,
+                stream=stream,
+                durable="push",
+                config=ConsumerConfig(ack_wait=2),
+                cb=partial(self._take, activity),
+                manual_ack=True,
+            )
+        subscription = await pull.jetstream().pull_subscribe("orders", "pull", config=ConsumerConfig(ack_wait=2))
+        return self._pull(subscription), self._request(requester)
+
+    async def _take(self, activity, message):
+        self._count(activity, message.data)
+        await message.ack()
+
+    async def _publish(self, activity, js, subject):
+        number = 1
+        async for _ in paced(RATE):
+            with suppress(*TRANSIENT):
+                await js.publish(subject, b"%d" % number, timeout=TIMEOUT_S, headers={"Nats-Msg-Id": str(number)})
+                self._count(activity, number)
+                number += 1
+                if not self._is_publishing:
+                    return
+
+    async def _pull(self, subscription):
+        async for _ in paced(10 * RATE):
+            with suppress(*TRANSIENT):
+                for message in await subscription.fetch(1, timeout=TIMEOUT_S):
+                    await self._take("pull", message)
+
+    async def _request(self, client):
+        async for number in paced(RATE):
+            with suppress(*TRANSIENT):
+                self._count("request", (await client.request("echo", b"%d" % number, timeout=TIMEOUT_S)).data)
