@@ -1,6 +1,6 @@
 # Built from the root of the repository: docker build -f deploy/Dockerfile -t natsfleet .
 
-# Both bases must be of one Debian release and have the same minor version of Python.
+# The builder needs Rust and apt. The runtime needs Python 3.11 or newer, and a glibc no older than the builder's.
 ARG BUILDER_IMAGE=rust:1.95-slim-trixie
 ARG RUNTIME_IMAGE=python:3.13-slim-trixie
 

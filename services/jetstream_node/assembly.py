@@ -95,7 +95,7 @@ class Assembly:
         self.copying = Copying(self.keeping, self.answers, domain=domain)
         self.interest = InterestWatches(self.keeping)
         self.backups = Backups(
-            self.keeping, publish=send, tell=tell, interest=self.interest,
+            self.keeping, publish=send, tell=tell, interest=self.interest, max_payload=options.max_payload_bytes,
             # The directory of an encrypted store must not see plaintext.
             start=self.keeping.origin, spool_directory=None if settings.encryption_key else foundation.directory,
         )  # fmt: skip
@@ -156,9 +156,10 @@ class Assembly:
             self.hosting, self.streams, self.assigning, books=self.books, nodes=self.nodes, leaders=self.leaders,
             turns=turns, options=settings,
         )  # fmt: skip
+        imports = ImportCall(self.keeping, max_payload=options.max_payload_bytes)
         self.desk = Desk(
             self._stream_calls, self._consumer_calls, self._cluster_calls, colleagues=self.colleagues, domain=domain,
-            rescue=RescueCall(self.keeping, self.nodes, tell=tell, log=log), imports=ImportCall(self.keeping), alone=alone,
+            rescue=RescueCall(self.keeping, self.nodes, tell=tell, log=log), imports=imports, alone=alone,
         )  # fmt: skip
         self._responsibility = Responsibility(self.keeping, self.leaders, self.hosting, self.nodes)
         self.api = ApiLoop(

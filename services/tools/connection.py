@@ -7,11 +7,12 @@ import os
 import ssl
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
 import nats.errors
-from nats.aio.client import Client
+from nats.aio.client import Client, RawCredentials
 
 from services.tools.command import CommandError, progress
 
@@ -45,6 +46,11 @@ def _split(url: str) -> list[str]:
     return [f"{scheme if separator else 'nats'}://{address}{port}", *map(unquote, login.split(":", 1) if login else ())]
 
 
+def _text(path: str) -> str:
+    """Without a byte order mark, carriage returns or trailing spaces."""
+    return "".join(f"{line.strip()}\n" for line in Path(path).read_text(encoding="utf-8-sig").splitlines())
+
+
 @asynccontextmanager
 async def connect(urls: str, options: Mapping[str, str | None], prefix: str = "") -> AsyncIterator[Client]:
     """`options` are the parsed arguments. Raises CommandError with the cause."""
@@ -57,8 +63,6 @@ async def connect(urls: str, options: Mapping[str, str | None], prefix: str = ""
         if client.is_connected:
             progress(f"{shown}: {error}")
 
-    for path in filter(None, files.values()):
-        open(path, "rb").close()  # The client would not notice a missing file until the server asks for it.
     try:
         tls = None
         if files["ca"] or files["cert"] or urlsplit(shown).scheme == "tls":
@@ -73,8 +77,8 @@ async def connect(urls: str, options: Mapping[str, str | None], prefix: str = ""
             token=login[0] if len(login) == 1 else None,
             user=login[0] if len(login) == 2 else None,
             password=login[1] if len(login) == 2 else None,
-            user_credentials=files["creds"],
-            nkeys_seed=files["nkey"],
+            user_credentials=RawCredentials(_text(files["creds"])) if files["creds"] else None,
+            nkeys_seed_str=_text(files["nkey"]) if files["nkey"] else None,
             connect_timeout=5,
             reconnect_time_wait=1,
             max_reconnect_attempts=1,

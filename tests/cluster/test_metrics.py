@@ -81,7 +81,7 @@ async def test_one_node_tells_of_another_server() -> None:
                 await eventually(is_known, within_s=20, what="the other server to be known")
                 found = await told(one, "/metrics?server=n2")
                 assert (found["natsfleet_connections"][""], found["natsfleet_route_servers"][""]) == (1, 1)
-                assert "natsfleet_process_cpu_seconds_total" not in found
+                assert ("natsfleet_process_cpu_seconds_total" in found) == (kind is ServerKind.OURS)
 
 
 async def test_questions_that_make_no_sense_are_refused() -> None:

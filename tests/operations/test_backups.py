@@ -2,9 +2,13 @@
 
 import io
 
+import msgspec
 import pytest
 
+from services.jetstream_node.api.import_call import Fragment
+from services.jetstream_node.backup.archive import END, MAGIC, entry
 from services.jetstream_node.backup.reader import StreamBounds, batches, open_backup
+from services.jetstream_node.streams.staging import STAGED_KEY
 from services.shared.engine.layers import S2Session
 from tests.durability.operated import Operated
 from tests.kit.jetstream import asker_at
@@ -55,3 +59,18 @@ async def test_truncated_or_oversized_backup_is_refused_and_leaves_no_stream(ori
         for stream, cause in (("JOBS", "unexpected EOF"), ("ORDERS", "insufficient resources")):
             assert cause in (await nats.run("-s", url(fleet["n1"]), "stream", "restore", stream, fails=True)).text
         assert (await new.api("STREAM.NAMES"))["total"] == 0
+
+
+async def test_message_far_above_max_payload_is_refused(fleet):
+    cluster = Operated(fleet).start()
+    await cluster.seed(num_replicas=3)
+    async with cluster.asker() as js:
+        subject = (await js.api("STREAM.RESTORE.S", config={"name": "S", "num_replicas": 3}, state={}))[
+            "deliver_subject"
+        ]
+        await js.ask(subject, S2Session("s2_fast").pack(MAGIC + entry("s", bytes(10 << 20), seq=1) + END))
+        assert b"raise max_payload" in (await js.ask(subject)).payload
+        await js.stream("S", metadata={STAGED_KEY: ""})
+        fragment = msgspec.msgpack.encode(Fragment(0, 70 << 20, b""))
+        assert b"raise max_payload" in (await js.ask("$JS.API.STREAM.IMPORT.S", fragment)).payload
+    await cluster.serves()

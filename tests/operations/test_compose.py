@@ -10,7 +10,7 @@ import pytest
 from tests.kit.eventually import eventually_blocking, eventually_in_asyncio
 from tests.kit.tools import find_tool
 from tests.operations.containers import compose_config
-from tests.operations.host import nats, page, run, stored
+from tests.operations.host import installed_build, nats, page, run, stored
 
 ADD_ORDERS = ("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults")
 NODES = ("n1", "n2", "n3")
@@ -122,3 +122,6 @@ def test_operator_mode_serves_an_edge_site_and_accounts_from_nsc(project, overri
     ):
         run(find_tool("nsc"), *command.split(), cwd=secrets, HOME=str(tmp_path / "nsc"))
     nats("publish", "hello", "world", "--creds", tmp_path / "member.creds", server="127.0.0.1:4224")
+    windows = tmp_path / "windows.creds"
+    windows.write_text((secrets / "system.creds").read_text().rstrip(), encoding="utf-8-sig", newline="\r\n")
+    run(installed_build() / "bin/natsfleet", "admin", "check", "n2", "--creds", windows)

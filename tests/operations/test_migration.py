@@ -137,8 +137,8 @@ async def test_interrupted_cutover_is_finished_or_undone(pair, ending):
     assert (await serving.publish("s"))["seq"] == 2 and not await is_paused(serving)
 
 
-async def import_message(js, seq):
-    batch = msgspec.msgpack.encode(ImportBatch(entry("s", b"forged", seq=seq, time_ns=1)))
+async def import_message(js, seq, subject="s"):
+    batch = msgspec.msgpack.encode(ImportBatch(entry(subject, b"forged", seq=seq, time_ns=1)))
     return (await js.ask("$JS.API.STREAM.IMPORT.S", msgspec.msgpack.encode(Fragment(0, len(batch), batch)))).json()
 
 
@@ -146,6 +146,8 @@ async def test_verification_finds_a_message_that_differs(pair):
     old, new, migrate = pair
     await migrate.run("--copy-only")
     assert "invalid import" in (await new.ask("$JS.API.STREAM.IMPORT.S", b"{}")).json()["error"]["description"]
+    for seq, subject in ((2, "s 1\r\nPING"), (2, "s" * 70_000), (2**64 - 1, "s")):
+        assert "invalid subject or sequence" in (await import_message(new, seq, subject))["error"]["description"]
     assert (await import_message(new, 2))["last_seq"] == (await old.publish("s"))["seq"]
     assert "the hashes differ" in (await migrate.run(fails=True)).text
 
@@ -166,3 +168,17 @@ async def test_mistakes_are_refused_before_the_source_changes(pair, originals, f
     assert "error" in await import_message(new, 1)
     await new.refused("STREAM.UPDATE.S", 10052, name="S", subjects=["s"], metadata={STAGED_KEY: ""})
     assert [(await js.publish("s"))["seq"] for js in (old, new)] == [2, 1]
+
+
+async def test_interest_stream_keeps_a_message_that_reached_max_deliver(pair):
+    old, new, migrate = pair
+    await old.stream("I", subjects=["i"], retention="interest")
+    await old.consumer("I", "worker", max_deliver=2)
+    await old.publish("i")
+    for _ in range(2):
+        await old.ack((await take(old, "I", "worker", 1))[0], b"-NAK")
+    await old.publish("i")
+    await old.ack((await take(old, "I", "worker", 1))[0])
+    await old.until_stored("I", 1)
+    await migrate.run("--ack-wait=0")
+    assert await contents(new, ["I"]) == await contents(old, ["I"])

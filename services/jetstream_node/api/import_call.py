@@ -6,8 +6,7 @@ import msgspec
 
 from services.jetstream_node.api.request import Payload, Request
 from services.jetstream_node.backup.consumers import ConsumerState, set_state_order
-from services.jetstream_node.backup.loading import load_batch
-from services.jetstream_node.backup.reader import ENTRY_BYTES_MAX
+from services.jetstream_node.backup.loading import check_batch_size, load_batch
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import UNAVAILABLE, Refusal
 from services.jetstream_node.streams.staging import is_staged
@@ -33,7 +32,8 @@ class Fragment(msgspec.Struct, frozen=True):
 class ImportCall:
     """Holds at most one incomplete batch per account."""
 
-    def __init__(self, keeping: Keeping) -> None:
+    def __init__(self, keeping: Keeping, *, max_payload: int) -> None:
+        self._max_payload = max_payload
         self._keeping = keeping
         self._buffers: dict[str, dict[int, bytearray]] = {}
 
@@ -56,8 +56,7 @@ class ImportCall:
 
     def _reassemble(self, request: Request, fragment: Fragment) -> bytearray | None:
         account, group = request.account.name, request.stream().group
-        if fragment.total > ENTRY_BYTES_MAX:
-            raise Refusal(10003, f"an import batch is at most {ENTRY_BYTES_MAX >> 20} MiB")
+        check_batch_size(fragment.total, max_payload=self._max_payload)
         buffer = self._buffers.pop(account, {}).get(group, bytearray()) if fragment.offset else bytearray()
         if len(buffer) != fragment.offset:
             raise Refusal(UNAVAILABLE, "earlier fragments of the batch are missing; send it again")

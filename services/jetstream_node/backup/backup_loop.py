@@ -15,6 +15,7 @@ from services.jetstream_node.accounts import Account, Stream
 from services.jetstream_node.advisories import Advisory, about_backup
 from services.jetstream_node.backup.archive import END, entry
 from services.jetstream_node.backup.consumers import SavedConsumer, archive_head
+from services.jetstream_node.backup.loading import check_batch_size
 from services.jetstream_node.backup.reader import StreamBounds, batches, open_backup
 from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.keeping import Keeping
@@ -47,13 +48,14 @@ class Backups:
 
     def __init__(
         self, keeping: Keeping, *, publish: Publish, tell: Callable[[int, Advisory], None],
-        interest: InterestWatches, start: int, spool_directory: str | None,
+        interest: InterestWatches, start: int, spool_directory: str | None, max_payload: int,
     ) -> None:  # fmt: skip
         self._keeping = keeping
         self._publish = publish
         self._interest = interest
         self._tell = tell
         self._spool_directory = spool_directory
+        self._max_payload = max_payload
         self.start = start
         """No other start of a process has it: a backup that one was putting into a stream ends with it."""
         self._under_way: dict[str, trio.MemorySendChannel[Event]] = {}
@@ -208,8 +210,11 @@ class Backups:
         Refusal."""
         try:
             backup = await trio.to_thread.run_sync(open_backup, spool, msgspec.convert(state or {}, StreamBounds))
+            for consumer in backup.consumers.items():
+                check_batch_size(len(msgspec.json.encode(consumer)), max_payload=self._max_payload)
             reader = batches(backup.data)
             while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
+                check_batch_size(len(batch.entries), max_payload=self._max_payload)
                 await store(batch.entries)
         except (ValueError, OSError, RecursionError) as error:
             raise Refusal(10062, f"restore failed: {error}") from None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from services.jetstream_node.accounts import Stream
 from services.jetstream_node.configs import Config
@@ -11,6 +11,10 @@ from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import UNAVAILABLE, Refusal
 from services.jetstream_node.subjects import short_hash
 from services.shared.engine.archives import SequenceRange, Summary, summarize
+
+HEADROOM_BYTES: Final = 8 << 20
+MESSAGES_MAX: Final = 200_000
+"""In one batch. A small message takes several times as much in the WAL as in an archive."""
 
 
 class Loaded(NamedTuple):
@@ -27,11 +31,21 @@ class SourcePosition(NamedTuple):
     seq: int
 
 
+def check_batch_size(size: int, *, max_payload: int) -> None:
+    """A batch becomes one Raft entry, and an oversized one would close the route that all accounts share. Raises Refusal."""
+    if size > max_payload + HEADROOM_BYTES:
+        raise Refusal(10003, f"a message or consumer state of about {size} bytes is too large; raise max_payload")
+
+
 async def load_batch(keeping: Keeping, stream: Stream, entries: bytes, remove: Sequence[SequenceRange] = ()) -> Loaded:
     """Runs on the stream's leader and returns after the commit. A repeated batch changes nothing. Raises Refusal."""
     summary = summarize(entries)
-    if summary.end < len(entries) or summary.last_seq >= 1 << 62:
-        raise Refusal(10003, "the batch has an incomplete message or an invalid sequence")
+    if summary.end < len(entries):
+        raise Refusal(10003, "the batch has an incomplete message")
+    if summary.messages > MESSAGES_MAX:
+        raise Refusal(10003, f"a batch has at most {MESSAGES_MAX} messages")
+    if summary.invalid_seq:
+        raise Refusal(10003, f"message {summary.invalid_seq} has an invalid subject or sequence")
     if entries:
         await keeping.restore(stream.group, entries)
     sources = [position._asdict() for position in source_positions(stream.config, summary)]

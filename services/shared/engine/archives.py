@@ -25,6 +25,8 @@ class Summary(msgspec.Struct, frozen=True):
     end: int
     messages: int
     last_seq: int
+    invalid_seq: int
+    """A message whose subject has whitespace or exceeds 32 KiB, or whose sequence is out of range or order; otherwise 0."""
     gaps: list[SequenceRange]
     sources: dict[str, int]
     """The last origin sequence in `Nats-Stream-Source` headers, by "NAME FILTER"."""

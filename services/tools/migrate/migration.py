@@ -55,6 +55,7 @@ class Migration:
             await self._check_same_migration()
         if journal.phase != "active":
             await self._cut_over()
+        await self._report_left_out()
         progress("Verifying")
         source, target = self._source, self._target
         failed = [
@@ -92,6 +93,9 @@ class Migration:
             raise CommandError(
                 f"{self._settings.state_file} belongs to other streams or another account; use another --state"
             )
+
+    async def _report_left_out(self) -> None:
+        streams = self._journal.streams
         if not self._settings.streams and (others := set(await self._source.names("STREAM.NAMES")) - streams.keys()):
             progress(
                 f"warning: not part of this migration: {', '.join(sorted(others))}; move them with another --state"
@@ -159,6 +163,7 @@ class Migration:
         record, staged = self._journal.streams.pop(name), await self._staged(name)
         if staged is not None and staged.config["metadata"].get(STAGED_KEY) == record.created:
             await self._target.call(f"STREAM.DELETE.{name}")
+            progress(f"Deleted the unfinished copy of {name}")
 
     async def _cut_over(self) -> None:
         journal, start_s = self._journal, time.monotonic()
@@ -181,7 +186,11 @@ class Migration:
             self._save()
         for name, record in journal.streams.items():
             if is_staged((await self._target.stream(name)).config):
-                await self._target.call(f"STREAM.UPDATE.{name}", self._target_config(record.config))
+                active = await self._target.read(
+                    StreamInfo, f"STREAM.UPDATE.{name}", self._target_config(record.config)
+                )
+                if (dropped := record.at_cutover.messages - active.state.messages) > 0 and not active.changes_by_itself:
+                    progress(f"  warning: retention removed {dropped} message(s) of {name} that the source still has")
         journal.phase = "active"
         self._save()
         progress(
@@ -199,6 +208,11 @@ class Migration:
         consumers = await source.consumers(name)
         states = await consumer_states(source, await source.stream(name), consumers)
         record.at_cutover = await self._settle(name)
+        if (
+            0 < record.config["max_bytes"] < (size := (await target.stream(name)).state.bytes)
+            and record.config["storage"] == "memory"
+        ):
+            raise CommandError(f"replicated memory stream {name} takes {size} bytes on the target; raise its max_bytes")
         await copy_consumers(
             target, name, {each.name: record.consumers.get(each.name, each.config) for each in consumers}
         )

@@ -73,13 +73,20 @@ async def consumer_states(
     source: JetStream, stream: StreamInfo, consumers: list[ConsumerInfo]
 ) -> dict[str, ConsumerState]:
     """Exact positions, except where the source does not tell which messages are pending."""
-    saved = await saved_consumers(source, stream) if any(each.num_ack_pending for each in consumers) else {}
+    # An interest stream keeps a message that reached max_deliver only as long as the consumer remembers it.
+    is_interest = stream.config["retention"] == "interest" and stream.state.messages > 0
+    needs_details = any(
+        each.num_ack_pending or (is_interest and each.config.get("max_deliver", 0) > 0) for each in consumers
+    )
+    saved = (
+        {name: each.state for name, each in (await saved_consumers(source, stream)).items()} if needs_details else {}
+    )
     states = {}
     for each in consumers:
-        if not each.num_ack_pending:
+        if (state := saved.get(each.name)) is not None and (state.pending or state.redelivered):
+            states[each.name] = state
+        elif not each.num_ack_pending:
             states[each.name] = ConsumerState(each.delivered, each.ack_floor, pending={})
-        elif each.name in saved and saved[each.name].state.pending:
-            states[each.name] = saved[each.name].state
         else:
             floor = max(each.ack_floor.stream_seq, each.config.get("opt_start_seq", 0) - 1)
             rewound = SequencePair(each.ack_floor.consumer_seq, floor)

@@ -14,6 +14,9 @@ use serde::Serialize;
 use crate::store::Message;
 use crate::stream::headers::fields;
 
+const SEQUENCE_MAX: u64 = 1 << 62;
+const SUBJECT_BYTES_MAX: usize = 32 << 10;
+
 fn push_varint(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -67,6 +70,7 @@ struct Summary {
     end: usize,
     messages: u64,
     last_seq: u64,
+    invalid_seq: u64,
     gaps: Vec<[u64; 2]>,
     sources: BTreeMap<String, u64>,
 }
@@ -77,6 +81,9 @@ pub fn summarize(entries: &[u8], after: u64) -> String {
     while let Some((message, following)) = next_message(rest) {
         rest = following;
         summary.end = entries.len() - rest.len();
+        if !is_deliverable(&message) || (summary.messages > 0 && message.seq <= summary.last_seq) {
+            summary.invalid_seq = message.seq;
+        }
         if message.seq <= summary.last_seq {
             if summary.messages == 0 {
                 summary.start = summary.end;
@@ -90,6 +97,13 @@ pub fn summarize(entries: &[u8], after: u64) -> String {
         summary.sources.extend(source_of(message.headers));
     }
     serde_json::to_string(&summary).unwrap_or_default()
+}
+
+/// Loaded messages bypass the protocol parser, and their subjects later go into protocol lines.
+fn is_deliverable(message: &Message<'_>) -> bool {
+    message.seq <= SEQUENCE_MAX
+        && message.subject.len() <= SUBJECT_BYTES_MAX
+        && !message.subject.iter().any(|byte| b" \t\r\n".contains(byte))
 }
 
 /// "NAME FILTER" and the origin's sequence, from `Nats-Stream-Source`.
@@ -125,4 +139,20 @@ pub fn join(left: &[u8], right: &[u8]) -> [JoinSide; 2] {
     }
     (ours.consumed, theirs.consumed) = (left.len() - rests.0.len(), right.len() - rests.1.len());
     [ours, theirs]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_read_as_they_were_written() {
+        let message =
+            Message { seq: 300, time_ns: -5, subject: b"a.b", headers: b"NATS/1.0\r\n\r\n", payload: b"hello" };
+        let mut archive = Vec::new();
+        push_entry(&mut archive, &message);
+        archive.push(0);
+        assert_eq!(entry(&archive), Some((message, &[0][..])));
+        assert!((0..archive.len() - 1).all(|end| entry(&archive[..end]).is_none()));
+    }
 }

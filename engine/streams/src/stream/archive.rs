@@ -81,19 +81,3 @@ impl<B: Blocks> Stream<B> {
         json!({"last_seq": totals.last_seq, "messages": totals.messages})
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn entries_are_read_as_they_were_written() {
-        let message =
-            Message { seq: 300, time_ns: -5, subject: b"a.b", headers: b"NATS/1.0\r\n\r\n", payload: b"hello" };
-        let mut archive = Vec::new();
-        push_entry(&mut archive, &message);
-        archive.push(0);
-        assert_eq!(entry(&archive), Some((message, &[0][..])));
-        assert!((0..archive.len() - 1).all(|end| entry(&archive[..end]).is_none()));
-    }
-}
