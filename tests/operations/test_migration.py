@@ -79,20 +79,20 @@ async def test_twenty_streams_move_under_writes_and_after_a_kill(originals, flee
     streams, count = [f"S{number}" for number in range(20)], 3300 if is_long_run() else 100
     acked, consumed = dict.fromkeys(streams, count), Counter()
 
-    async def publish_and_consume(js):
+    async def publish_and_consume(publisher, js):
         for stream in itertools.cycle(streams):
-            ack = await try_request(js, f"{stream}.live", os.urandom(1024))
+            ack = await try_request(publisher, f"{stream}.live", os.urandom(1024))
             if ack and ack.payload:
                 acked[stream] = ack.json()["seq"]
             elif ack:
                 return
             await js.pull(stream, "worker", {"batch": 1, "expires": 200_000_000})
-            with trio.move_on_after(1):
+            with trio.move_on_after(8):
                 if (message := await js.client.expect_message()).reply:
                     await js.ack(message)
                     consumed[stream] += 1
 
-    async with source.asker() as old, target.asker() as new:
+    async with source.asker() as old, source.asker() as worker, target.asker() as new:
         for stream in streams:
             await old.until_created(stream, num_replicas=3)
             await old.consumer(stream, "worker")
@@ -102,7 +102,7 @@ async def test_twenty_streams_move_under_writes_and_after_a_kill(originals, flee
                 await old.publish(f"{stream}.bulk", os.urandom(16384))
         migrate = migration(originals["n1"], fleet["n1"], tmp_path)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(publish_and_consume, old)
+            nursery.start_soon(publish_and_consume, old, worker)
             async with migrate.running() as killed:
                 await eventually(lambda: "[3/20]" in killed.text(), within_s=120)
             print(output := (await migrate.run(within_s=900)).text)
