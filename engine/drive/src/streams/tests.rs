@@ -344,8 +344,9 @@ fn a_member_that_differs_comes_again_from_the_others() {
     entry.publishes(&run);
     let stream = &mut cluster.keeper(other).streams.get_mut(&GROUP).unwrap().stream;
     stream.apply(stream.applied(), &entry.into_bytes(), &mut Effects::default());
+    // Checked at once: on a slow machine the replica is rebuilt during the publishes below.
+    assert_eq!((cluster.messages(leader), cluster.messages(other)), (1, 2), "one more than there should be");
     (0..300).for_each(|_| cluster.publish(1, b"more"));
-    cluster.until("one more than there should be", |cluster| cluster.messages(other) == 302);
     cluster.publish(1, b"last");
     cluster.until("the same everywhere", |cluster| cluster.hash(other) == cluster.hash(leader));
     assert_eq!(cluster.messages(other), 302);
