@@ -111,10 +111,11 @@ async def test_a_server_without_a_pool_is_dialled_once(server_kind: ServerKind) 
         async with running_server(server_kind, config=config):
             # A real server also dials for the system account before it knows better, and takes that back.
             peers = [await door.accept()]
+            said = [await peers[0].settled()]
             with trio.move_on_after(2.5):
                 while True:
                     peers.append(await door.accept(within_s=10))
-            said = [await peer.settled() for peer in peers]
+            said += [await peer.settled() for peer in peers[1:]]
             accepted = [lines for lines in said if not any(line.startswith(b"-ERR") for line in lines)]
             assert len(accepted) == 1 and len(peers) <= 2
             [info] = [json.loads(line[5:]) for line in accepted[0] if line.startswith(b"INFO ")]
