@@ -10,8 +10,9 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from msgspec import Struct
+
 from services.shared.config.overrides import FlagOverrides
-from services.shared.records.record import fields, record
 from services.shared.telemetry.release import SERVER_PROGRAM, VERSION_LINE
 from services.shared.wire.quote import quote
 
@@ -25,8 +26,7 @@ _DIGITS_MAX: Final = 100
 _INT64_MAX: Final = 2**63 - 1
 
 
-@record
-class Stop:
+class Stop(Struct, frozen=True, kw_only=True):
     """Print this and exit with this code."""
 
     stdout: str = ""
@@ -34,22 +34,19 @@ class Stop:
     code: int = 0
 
 
-@record
-class SendSignal:
+class SendSignal(Struct, frozen=True, kw_only=True):
     """Signal another process; `request` is `command[=target]` as given."""
 
     request: str
 
 
-@record
-class CheckFile:
+class CheckFile(Struct, frozen=True, kw_only=True):
     """Check this configuration file and stop (`-t`)."""
 
     path: str
 
 
-@record
-class Run:
+class Run(Struct, frozen=True, kw_only=True):
     """Run with these flags."""
 
     flags: FlagOverrides
@@ -240,4 +237,4 @@ def _overrides(given: Mapping[str, Any]) -> FlagOverrides:
     return FlagOverrides(**{name: value for name, value in given.items() if name in _OVERRIDES})
 
 
-_OVERRIDES: Final = frozenset(field.name for field in fields(FlagOverrides))
+_OVERRIDES: Final = frozenset(FlagOverrides.__struct_fields__)

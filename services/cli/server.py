@@ -11,11 +11,13 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NoReturn, assert_never
 
+from msgspec import Struct, field
+from msgspec.structs import replace
+
 from services.cli.flags import CheckFile, Run, SendSignal, Stop, check, failure, parse_command_line
 from services.shared.config.errors import ConfigError
 from services.shared.config.options.node import Options
 from services.shared.config.overrides import FlagOverrides
-from services.shared.records.record import field, record, replace
 from services.shared.runtime.spawn import ForkedRole
 from services.supervisor.reload import Reload, Reloaded, ReloadError
 
@@ -27,8 +29,7 @@ def _unchanged(options: Options) -> Options:
     return options
 
 
-@record
-class Start:
+class Start(Struct, frozen=True, kw_only=True):
     """How `natsfleet` was called. `program` names the executable in file names, `argv` is all of its arguments.
 
     `adjust` changes the options that flags and file give, now and at every reload; `only` runs a single role; `ahead`

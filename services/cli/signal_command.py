@@ -11,7 +11,8 @@ import signal
 from collections.abc import Sequence
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.shared.telemetry.release import SERVER_PROGRAM
 
 COMMANDS: Final = {
@@ -29,8 +30,7 @@ class SignalCommandError(Exception):
     """The command failed; the text stands behind `nats-server: `."""
 
 
-@record
-class SignalRequest:
+class SignalRequest(Struct, frozen=True, kw_only=True):
     """What the flag says. `target` is a pid, a pid's first digits with `*`, a path, or empty."""
 
     command: str

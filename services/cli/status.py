@@ -8,13 +8,13 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.supervisor.plan import UP_DATA_DIR
 from services.supervisor.readiness import SUPERVISOR, ReadinessRecord, is_alive, is_held, is_run_dir, read_records
 
 
-@record
-class Status:
+class Status(Struct, frozen=True, kw_only=True):
     """What to print, and whether all is well."""
 
     lines: tuple[str, ...]

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.subjects import short_hash
-from services.shared.records.record import record
 from services.shared.wire.json_text import compact
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
@@ -17,8 +18,7 @@ _METRIC: Final = "$JS.EVENT.METRIC"
 _TYPE: Final = "io.nats.jetstream"
 
 
-@record
-class Advisory:
+class Advisory(Struct, frozen=True, kw_only=True):
     """An advisory before it is sent. With an `account` the system account is told as well, whose it is."""
 
     subject: str

@@ -9,7 +9,9 @@ from typing import Final, TypeAlias
 import trio
 
 from services.jetstream_node.keeping import Keeping
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 
 ANSWER_TAG: Final = 2 << 32
 """Tags from here on are answers to what was asked here."""
@@ -33,11 +35,11 @@ class Answers:
         self._waiting: dict[str, trio.MemorySendChannel[bytes]] = {}
         self._listening: set[tuple[int, str]] = set()
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """An answer came: a `deliver` event."""
-        waiting = self._waiting.get(event[4].decode(errors="replace"))
+        waiting = self._waiting.get(event.subject.decode(errors="replace"))
         if waiting is not None:
-            waiting.send_nowait(event[7][event[6] :])
+            waiting.send_nowait(event.payload)
 
     async def ask(
         self, account: int, subject: str, body: bytes = b"", *, headers: bytes = b"", count: int = 1, within_s: float,

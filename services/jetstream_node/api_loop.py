@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.jetstream_node.accounts import Account
 from services.jetstream_node.advisories import Advisory, audit
@@ -14,14 +16,16 @@ from services.jetstream_node.api.desk import Answer, Call, Desk, wanted_patterns
 from services.jetstream_node.api.request_info import asking_account
 from services.jetstream_node.leaders_loop import Heir
 from services.jetstream_node.left_requests import Key, LeftRequests, left_text, read_left
-from services.jetstream_node.refusals import UNAVAILABLE, Refusal
+from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.responsibility_loop import Responsibility
 from services.jetstream_node.subjects import api_prefixes
 from services.jetstream_node.turns_loop import Turn, Turns
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 from services.shared.engine.streams import StreamThread
-from services.shared.records.record import record, replace
 from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 
 REQUESTS_MAX: Final = 10_000
 """Requests that may be under way; what comes then is dropped."""
@@ -31,13 +35,12 @@ REQUEST_TAG: Final = 1 << 32
 """Tags from here on are requests: they come to the control plane."""
 
 
-@record
-class _Asked:
+class _Asked(Struct, frozen=True, kw_only=True):
     """A request that waits."""
 
     account: Account
     tokens: list[str]
-    event: Event
+    event: Delivery
     tries: int = 1
 
 
@@ -89,17 +92,17 @@ class ApiLoop:
                 self._settled = trio.Event()
                 await self._settled.wait()
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """A request came, or word of one: a `deliver` event."""
-        subject = event[4].decode(errors="replace")
+        subject = event.subject.decode(errors="replace")
         if subject == self._handoff_subject:
-            self._inherit(event[7][event[6] :])
+            self._inherit(event.payload)
             return
         prefix = next((prefix for prefix in self._prefixes if subject.startswith(prefix)), "")
-        account = self._accounts.get(event[2])
+        account = self._accounts.get(event.account)
         if not prefix or account is None:
             return
-        if account.is_system and asking_account(event[7][: event[6]]) not in ("", account.name):
+        if account.is_system and asking_account(event.headers) not in ("", account.name):
             return  # it comes in that account, too
         self._begin(_Asked(account=account, tokens=subject.removeprefix(prefix).split("."), event=event))
 
@@ -123,8 +126,7 @@ class ApiLoop:
             await self._answer(asked)
 
     async def _answer(self, asked: _Asked) -> None:
-        _, _, number, _, subject, reply, header_bytes, message = asked.event
-        body = message[header_bytes:]
+        number, subject, reply, body = asked.event.account, asked.event.subject, asked.event.reply, asked.event.payload
         found = self._desk.find(asked.tokens)
         assert found is not None, "only requests that somebody knows are taken"
         call, words = found
@@ -133,7 +135,7 @@ class ApiLoop:
         except Exception as error:
             # Whoever asks for something odd must not be able to end the role.
             self._log.error(f"A request failed, {subject.decode(errors='replace')}: {type(error).__name__}: {error}")
-            answer = self._desk.refuse(asked.account, call, Refusal(10049, "the request failed"))
+            answer = self._desk.refuse(asked.account, call, Refusal(ErrorCode.STREAM_CREATE_FAILED, "the request failed"))
         finally:
             self._open -= 1
             if not self._open:
@@ -151,16 +153,15 @@ class ApiLoop:
 
     async def _judge(self, asked: _Asked, call: Call, words: tuple[str, ...]) -> Answer | None:
         """The answer, or None where another node gives it, or nobody."""
-        header_bytes, message = asked.event[6:8]
         try:
             if not await self._responsibility.is_here(asked.account, call, words):
                 self._leave(asked, heir=self._responsibility.heir(asked.account, call, words))
                 return None
         except Refusal as refusal:
             return self._desk.refuse(asked.account, call, refusal)
-        headers, body = message[:header_bytes], message[header_bytes:]
+        headers, body = asked.event.headers, asked.event.payload
         answer = await self._desk.answer(asked.account, asked.tokens, headers=headers, body=body, now_ns=time.time_ns())
-        was_hindered = answer is not None and answer.err_code == UNAVAILABLE and call.may_come_twice
+        was_hindered = answer is not None and answer.err_code == ErrorCode.UNAVAILABLE and call.may_come_twice
         if was_hindered and asked.tries < TRIES_MAX and self._responsibility.is_passing(asked.account, call, words):
             # It was under way when the lead began to pass on.
             return await self._judge(replace(asked, tries=asked.tries + 1), call, words)
@@ -170,7 +171,7 @@ class ApiLoop:
 
     def _leave(self, asked: _Asked, *, heir: Heir | None) -> None:
         """Another node answers. The `heir` of this one may not know that."""
-        _, _, _, _, subject, reply, _, message = asked.event
+        subject, reply, message = asked.event.subject, asked.event.reply, asked.event.data
         if not reply or self._system is None:
             return
         key = Key(asked.account.name, subject.decode(errors="replace"), reply.decode(errors="replace"))

@@ -6,6 +6,8 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from services.jetstream_node.accounts import Account, Books, Consumer, Stream
 from services.jetstream_node.advisories import Advisory, about_leader, domain_leader_elected
 from services.jetstream_node.answers_loop import Answers
@@ -47,7 +49,6 @@ from services.shared.config.options.node import Options
 from services.shared.engine.operations import Incident
 from services.shared.engine.streams import META, PACKET
 from services.shared.member.server_info import server_info
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import Identity
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO

@@ -17,10 +17,11 @@ from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.nodes.nodes_loop import Nodes
 from services.jetstream_node.nodes.placement import Candidate, place
-from services.jetstream_node.refusals import UNUSABLE, Refusal
+from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.config import shown_stream
 from services.shared.engine.operations import epoch
 from services.shared.engine.streams import META
+from services.shared.wire.jetstream_errors import ErrorCode
 
 Shown = dict[str, Any]
 
@@ -53,7 +54,7 @@ class Assigning:
             "birth": [self._peer(number) for number in peers], "filling": filling,
         }  # fmt: skip
         if await self._streams.commit({"create": about}) is None:
-            raise Refusal(10058)
+            raise Refusal(ErrorCode.STREAM_NAME_IN_USE)
         return account.streams[config["name"]]
 
     async def created(self, account: Account, stream: Stream, *, now: str, versions: bool) -> Shown:
@@ -62,7 +63,7 @@ class Assigning:
             shown = await self.shown(stream, now=now, versions=versions)
         except Refusal as refusal:
             # One that is only late may have taken messages already.
-            if refusal.err_code == UNUSABLE:
+            if refusal.err_code == ErrorCode.STREAM_CREATE_FAILED:
                 await self.delete(account, stream)
             raise
         self._tell(account.number, advisories.stream_action(stream.name, "create"))
@@ -80,7 +81,7 @@ class Assigning:
         if peers is not None:
             about |= {"peers": list(peers), "begun": now}
         if await self._streams.commit({"update": about}) is None:
-            raise Refusal(10059)
+            raise Refusal(ErrorCode.STREAM_NOT_FOUND)
         self._tell(account.number, advisories.stream_action(stream.name, "modify"))
 
     async def delete(self, account: Account, stream: Stream) -> None:
@@ -107,7 +108,7 @@ class Assigning:
         try:
             return self.place(stream.config, kept=stream.row.peers, without=number)
         except Refusal:
-            raise Refusal(10075) from None
+            raise Refusal(ErrorCode.PEER_REMAP_FAILED) from None
 
     async def evacuate(self, number: int, *, gone: bool, now: str) -> None:
         """Has other nodes take over the streams of one, which may be `gone` for good. What cannot move stays with it."""

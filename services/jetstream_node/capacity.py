@@ -9,6 +9,7 @@ from services.jetstream_node.configs import Config
 from services.jetstream_node.refusals import Refusal
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.jetstream_errors import ErrorCode
 
 
 class Capacity:
@@ -31,13 +32,13 @@ class Capacity:
         limits = account.limits or AccountJetStream()
         storage, wanted = config["storage"], config["max_bytes"]
         if instead_of is None and 0 <= limits.max_streams <= len(account.streams):
-            raise Refusal(10027)
+            raise Refusal(ErrorCode.MAX_STREAMS_REACHED)
         if limits.max_bytes_required and wanted <= 0:
-            raise Refusal(10113)
+            raise Refusal(ErrorCode.MAX_BYTES_REQUIRED)
         in_memory = storage == "memory"
         largest = limits.memory_max_stream_bytes if in_memory else limits.file_max_stream_bytes
         if largest > 0 and not 0 < wanted <= largest:
-            raise Refusal(10122)
+            raise Refusal(ErrorCode.MAX_BYTES_OVER_LIMIT)
         more = _reserved(config) - (_reserved(instead_of.config) if instead_of is not None else 0)
         if more <= 0:
             return
@@ -46,7 +47,7 @@ class Capacity:
         taken = sum(other.reserved(storage) for other in self._accounts)
         too_much_here = self._alone and all_bytes < taken + more
         if 0 <= own < account.reserved(storage) + more or too_much_here:
-            raise Refusal(10028 if in_memory else 10047)
+            raise Refusal(ErrorCode.INSUFFICIENT_MEMORY if in_memory else ErrorCode.INSUFFICIENT_STORAGE)
 
     def check_consumer(self, account: Account, stream: Stream, name: str) -> None:
         """Refuses a consumer that is one too many for its stream. Raises Refusal."""
@@ -57,7 +58,7 @@ class Capacity:
             return
         # Those by which other streams copy this one do not count. There may be thousands to look at.
         if sum(not config["direct"] for config in stream.consumers_but(name)) >= most:
-            raise Refusal(10026)
+            raise Refusal(ErrorCode.MAX_CONSUMERS_REACHED)
 
 
 def _reserved(config: Config) -> int:

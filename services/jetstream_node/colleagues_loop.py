@@ -19,9 +19,12 @@ from services.jetstream_node.hosting.hosting_loop import Hosting
 from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.refusals import Refusal
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 from services.shared.engine.streams import META
 from services.shared.wire.internal_subjects import ClusterSubjects
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import compact
 
 PATIENCE_S: Final = 4.0
@@ -76,7 +79,7 @@ class Colleagues:
             found = await self._ask(question, data, count=1, within_s=patience_s)
             if found:
                 return _outcome(found[0])
-        raise Refusal(10008)
+        raise Refusal(ErrorCode.UNAVAILABLE)
 
     async def of_leaders(self, groups: Collection[int], errand: Errand) -> dict[int, dict[str, Any]]:
         """Has whoever leads these groups do an errand; what those said who are there."""
@@ -129,11 +132,11 @@ class Colleagues:
 
     # Answering.
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """A node asks: a `deliver` event."""
-        if event[5] and self._questions < QUESTIONS_MAX:
+        if event.reply and self._questions < QUESTIONS_MAX:
             self._questions += 1
-            self._nursery.start_soon(self._answer, event[2], event[5], event[7][event[6] :])
+            self._nursery.start_soon(self._answer, event.account, event.reply, event.payload)
 
     async def _answer(self, account: int, reply: bytes, body: bytes) -> None:
         try:

@@ -9,8 +9,9 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
+from msgspec import Struct
+
 from services.jetstream_node.decoding import Shape
-from services.shared.records.record import record
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 
 Config: TypeAlias = dict[str, Any]
@@ -25,8 +26,7 @@ METADATA_BYTES_MAX: Final = 131_072
 _NOT_IN_NAMES: Final = re.compile(r"[ \t\r\n\f.*>\\/]")
 
 
-@record(kw_only=False)
-class Member:
+class Member(Struct, frozen=True):
     """A member of a configuration: how it is read, its value when nothing is said, whether that is shown, too."""
 
     name: str

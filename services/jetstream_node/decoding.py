@@ -10,29 +10,27 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, TypeAlias
 
+import msgspec
+
 from services.jetstream_node.refusals import invalid_json
-from services.shared.records.record import record
 from services.shared.wire.quote import quote
 
 
-@record(kw_only=False)
-class Struct:
+class Struct(msgspec.Struct, frozen=True):
     """An object with these members; `go` is what error texts call its type."""
 
     go: str
     members: Mapping[str, Shape]
 
 
-@record(kw_only=False)
-class ListOf:
+class ListOf(msgspec.Struct, frozen=True):
     """A list; `go` as above."""
 
     go: str
     element: Shape
 
 
-@record(kw_only=False)
-class Choice:
+class Choice(msgspec.Struct, frozen=True):
     """One of some texts; `text` is what is said about others, `folded` that capitals do not matter."""
 
     values: tuple[str, ...]

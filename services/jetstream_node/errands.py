@@ -21,6 +21,7 @@ from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.meta.list_loop import StreamList
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.showing import Showing
+from services.shared.wire.jetstream_errors import ErrorCode
 
 Errand = dict[str, Any]
 
@@ -53,7 +54,7 @@ class Errands:
                 return {"term": (await self._keeping.group_view(group))["term"]}
         found = self._books.by_group.get(group)
         if found is None:
-            raise Refusal(10059)
+            raise Refusal(ErrorCode.STREAM_NOT_FOUND)
         stream = found[1]
         match errand:
             case {"describe": {"now": now, "versions": versions}}:
@@ -65,4 +66,4 @@ class Errands:
                 return {"bytes": state["bytes"], "consumers": len(stream.consumers)}
             case {"consumers": _}:
                 return {"configs": {name: consumer.config for name, consumer in stream.consumers.items()}}
-        raise Refusal(10003, f"no errand looks like {errand!r}")
+        raise Refusal(ErrorCode.BAD_REQUEST, f"no errand looks like {errand!r}")

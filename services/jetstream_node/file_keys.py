@@ -11,8 +11,10 @@ import json
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
+
 from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 
 KEY_BYTES: Final = 32
 _ID_BYTES: Final = 8
@@ -27,13 +29,14 @@ class LockedError(Exception):
     """The files of streams cannot be read with the keys of the configuration; the text says why."""
 
 
-@record
-class FileKey:
+class FileKey(Struct, frozen=True, kw_only=True):
     """A key for files, as the engine takes it; `cipher` is named as in the configuration."""
 
     id: int
     cipher: str
-    secret: bytes = field(repr=False)
+    secret: bytes
+
+    __repr__ = repr_without("secret")
 
 
 class FileKeys:

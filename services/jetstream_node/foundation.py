@@ -7,6 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from msgspec import Struct
+
 from services.jetstream_node.file_keys import FileKeys, LockedError
 from services.jetstream_node.key_files import read_keys
 from services.jetstream_node.meta.list_loop import read_list
@@ -20,7 +22,6 @@ from services.shared.engine.streams import Room, StreamThread
 from services.shared.member.accounts import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
 from services.shared.member.cluster_face import shown_cluster
 from services.shared.member.engine_limits import engine_limits
-from services.shared.records.record import record
 from services.shared.runtime.durable_file import DamagedFileError
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import ClusterSubjects
@@ -29,8 +30,7 @@ SHARE: Final = 0.75
 """How much of the memory and of the disk streams may take where nothing is configured."""
 
 
-@record
-class Foundation:
+class Foundation(Struct, frozen=True, kw_only=True):
     """The parts that need no event loop. `directory` is where everything of streams is, `file` what this node is there.
 
     While the descriptor `held` is open no other server uses the directory. `memory_bytes` and `file_bytes` are the default

@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from typing import Final
 
+from msgspec import Struct
+
 from services.jetstream_node.signals_loop import Signals
-from services.shared.records.record import record
 
 LATELY_NS: Final = 4_000_000_000
 """How long a former leader makes sure that its heir has noticed."""
@@ -14,8 +15,7 @@ HAND_OVER_S: Final = 0.5
 """How long a leader that hands over takes nothing new, unless somebody else leads earlier."""
 
 
-@record(kw_only=False)
-class Heir:
+class Heir(Struct, frozen=True):
     """Who leads now, by its number, and the number of its time."""
 
     number: int

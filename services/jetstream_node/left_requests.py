@@ -10,8 +10,9 @@ from __future__ import annotations
 import json
 from typing import Any, Final, Generic, TypeVar
 
+from msgspec import Struct
+
 from services.jetstream_node.leaders_loop import Heir
-from services.shared.records.record import record
 from services.shared.wire.json_text import compact
 
 KEPT_NS: Final = 5_000_000_000
@@ -23,8 +24,7 @@ KEPT_BYTES_MAX: Final = 16 << 10
 Request = TypeVar("Request")
 
 
-@record(kw_only=False)
-class Key:
+class Key(Struct, frozen=True):
     """Which request, among those of a few seconds. Clients give each one a reply subject of its own."""
 
     account: str

@@ -20,6 +20,7 @@ from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.subjects import Wanted, of_consumer, of_stream
 from services.shared.engine.streams import GROUP_BITS, PUBLISH
+from services.shared.wire.jetstream_errors import ErrorCode
 
 
 class Lifecycle:
@@ -123,7 +124,7 @@ class Lifecycle:
         order = {"name": name, "config": shown_consumer(config), "created": created}
         view = await self._keeping.order(stream.group, {"create_consumer": order})
         if stream.group not in self._served:
-            raise Refusal(10008)  # whoever leads now serves it
+            raise Refusal(ErrorCode.UNAVAILABLE)  # whoever leads now serves it
         if before is not None:
             self._keeping.unsubscribe(self._wanted(account, stream, before))
             self._forget_watch(before)

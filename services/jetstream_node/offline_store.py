@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
+from msgspec import Struct
+
 from services.jetstream_node.backup.consumers import JsonObject
 from services.jetstream_node.file_keys import FileKeys, open_keys
 from services.jetstream_node.key_files import FILES as KEY_FILES
@@ -19,15 +21,13 @@ from services.jetstream_node.nodes.node_file import parse_node_file
 from services.jetstream_node.store_directory import DIRECTORY, STREAMS, check_foreign_streams, quarantined
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.offline import OfflineStore
-from services.shared.records.record import record
 from services.shared.runtime.durable_file import DamagedFileError, read_durable
 from services.shared.runtime.held_directory import LOCK_FILE, DirectoryHeldError
 
 PIECE_BYTES: Final = 1 << 20
 
 
-@record
-class Copy:
+class Copy(Struct, frozen=True, kw_only=True):
     """A stream's directory. `account` and `name` are empty if the list of streams does not have its group."""
 
     path: str
@@ -37,8 +37,7 @@ class Copy:
     is_quarantined: bool
 
 
-@record(kw_only=False)
-class Piece:
+class Piece(Struct, frozen=True):
     """Messages in the form of a backup, and the sequence that follows them; 0 at the end."""
 
     following: int

@@ -14,6 +14,7 @@ from services.jetstream_node.leaders_loop import Heir, Leaders
 from services.jetstream_node.nodes.nodes_loop import Nodes
 from services.jetstream_node.refusals import Refusal
 from services.shared.engine.streams import META
+from services.shared.wire.jetstream_errors import ErrorCode
 
 PATIENCE_S: Final = 4.0
 """How long a request waits for a leader; clients wait for 5 s."""
@@ -23,7 +24,7 @@ COMING_S: Final = 2.0
 """The same where one has just come back, and may answer."""
 _ONCE: Final = ("STREAM.PURGE.*",)
 """What must not be done again later: it would concern messages that came in between."""
-_AWAY: Final = {"CONSUMER.INFO.*.*": 10119, "CONSUMER.CREATE.>": 10023, "CONSUMER.DURABLE.CREATE.*.*": 10023}
+_AWAY: Final = {"CONSUMER.INFO.*.*": ErrorCode.CONSUMER_OFFLINE, "CONSUMER.CREATE.>": ErrorCode.INSUFFICIENT_RESOURCES, "CONSUMER.DURABLE.CREATE.*.*": ErrorCode.INSUFFICIENT_RESOURCES}
 """Why nothing can be said of a stream, or made in one, whose nodes are all away."""
 
 
@@ -54,11 +55,11 @@ class Responsibility:
         if call.pattern == "META.RESCUE":
             return True
         if self._nodes.conflict:
-            raise Refusal(10008, self._nodes.conflict)
+            raise Refusal(ErrorCode.UNAVAILABLE, self._nodes.conflict)
         with trio.move_on_after(PATIENCE_S) as waiting:
             await self.informed.wait()
         if waiting.cancelled_caught:
-            raise Refusal(10008)
+            raise Refusal(ErrorCode.UNAVAILABLE)
         while True:
             stream = account.streams.get(words[0]) if call.is_about_stream else None
             if stream is not None and self._leaders.me not in stream.row.hosts:
@@ -69,13 +70,13 @@ class Responsibility:
             if call.is_about_stream and account.streams.get(words[0]) is not stream:
                 continue  # it came or went meanwhile
             if not leader:
-                raise Refusal(10008)
+                raise Refusal(ErrorCode.UNAVAILABLE)
             if leader != self._leaders.me:
                 return False
             if group == META and not await self._still_leads():
                 continue
             if waits and call.pattern in _ONCE:
-                raise Refusal(10008)  # whoever led before may have done it
+                raise Refusal(ErrorCode.UNAVAILABLE)  # whoever led before may have done it
             if stream is not None:
                 await self._hosting.served(group, within_s=PATIENCE_S)
             return True
@@ -112,7 +113,7 @@ class Responsibility:
         if leader == self._leaders.me and not any(map(self._nodes.is_settled, stream.row.hosts)):
             comes = any(map(self._nodes.is_there, stream.row.hosts))
             await trio.sleep(COMING_S if comes else OFFLINE_S)
-            raise Refusal(_AWAY.get(call.pattern, 10118))
+            raise Refusal(_AWAY.get(call.pattern, ErrorCode.STREAM_OFFLINE))
         return False
 
     def _group(self, account: Account, call: Call, words: tuple[str, ...]) -> int:

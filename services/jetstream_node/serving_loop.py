@@ -23,7 +23,15 @@ from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.router_link_loop import RouterLink
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.events import (
+    ConnectionClosed,
+    Delivery,
+    Event,
+    InterestChanged,
+    PeerInfoReceived,
+    SlowConsumer,
+)
+from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.operations import LeaveMeta
 from services.shared.engine.streams import META
 from services.shared.member.account_relay import AccountRelay
@@ -48,7 +56,6 @@ from services.shared.runtime.control_loop import Order, run_control
 from services.shared.runtime.durable_file import DamagedFileError
 from services.shared.runtime.role_plan import Identity, RolePlan
 from services.shared.telemetry.log import Logger
-from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.times import rfc3339
 
 EVENTS_MAX: Final = 512
@@ -68,7 +75,7 @@ _ID_CHARS: Final = 22
 class Receiver(Protocol):
     """Whom messages are for."""
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """One has come: a `deliver` event."""
 
 
@@ -332,16 +339,16 @@ class Serving:
 
     def _take(self, event: Event) -> None:
         match event:
-            case ("deliver", tag, *_):
+            case Delivery(tag=tag):
                 if self._resolver is None or not self._resolver.take(event):
                     self._receiver(tag).take(event)
-            case ("interest", watch, interested):
+            case InterestChanged(watch, interested):
                 self.parts.interest.report(watch, interested)
-            case ("peer", _, text):
+            case PeerInfoReceived(json=text):
                 self._router_said(text)
-            case ("closed", _, _, reason, detail, *_):
-                self.router.closed(detail or _REASONS[reason].text)
-            case ("slow", _, text):
+            case ConnectionClosed(reason=reason, detail=detail):
+                self.router.closed(detail or reason.text)
+            case SlowConsumer(text=text):
                 self.log.warn(f"JetStream: {text}")
 
     def _receiver(self, tag: int) -> Receiver:
@@ -370,7 +377,6 @@ class Serving:
             await self.parts.lifecycle.delete_consumer(account, stream, consumer)
 
 
-_REASONS: Final = {int(reason): reason for reason in CloseReason}
 
 
 def _draw_id() -> str:

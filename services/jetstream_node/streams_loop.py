@@ -6,7 +6,7 @@ import itertools
 import json
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, assert_never
 
 import msgspec
 import trio
@@ -16,7 +16,21 @@ from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.staging import engine_config
 from services.jetstream_node.subjects import Wanted
 from services.shared.engine.operations import Incident, Operation
-from services.shared.engine.streams import StreamEvent, StreamThread, Who
+from services.shared.engine.stream_events import (
+    ArchiveChunk,
+    IncidentReported,
+    MembershipChanged,
+    MetaEntryCommitted,
+    MetaSnapshotReceived,
+    RequestCompleted,
+    RequestFailure,
+    RoleChanged,
+    StorageWarning,
+    StreamEvent,
+    StreamNotification,
+    WalStatusChanged,
+)
+from services.shared.engine.streams import StreamThread, Who
 from services.shared.telemetry.log import Logger
 
 EVENTS_MAX: Final = 512
@@ -93,37 +107,39 @@ class StreamKeeping:
 
     def _take(self, event: StreamEvent, listener: Listener) -> None:
         match event:
-            case ("answer", ticket, text, refused):
-                outcome = json.loads(text) if refused is None else Refusal(refused[1], refused[2], code=refused[0])
-                self._settle(ticket, outcome)
-            case ("piece", ticket, following, data):
+            case RequestCompleted(ticket, failure=RequestFailure() as failure):
+                self._settle(ticket, Refusal(failure.err_code, failure.description, code=failure.code))
+            case RequestCompleted(ticket, response):
+                assert response is not None, "a successful request has a response"
+                self._settle(ticket, json.loads(response))
+            case ArchiveChunk(ticket, following, data):
                 self._settle(ticket, (following, data))
-            case ("note", group, text):
+            case StreamNotification(group, text):
                 listener.take_note(group, json.loads(text))
-            case ("meta", index, data):
+            case MetaEntryCommitted(index, data):
                 entry = json.loads(data)
                 by = entry.pop("by", [0, 0])
                 outcome = listener.take_entry(index, entry)
                 if by[0] == self.origin:
                     self._settle(by[1], outcome)
-            case ("meta_state", index, state):
+            case MetaSnapshotReceived(index, state):
                 listener.take_state(index, state.decode())
-            case ("role", group, role, leader, term):
+            case RoleChanged(group, role, leader, term):
                 listener.take_role(group, role, leader, term)
-            case ("members", group, order, _):
+            case MembershipChanged(group, order, _):
                 listener.take_members(group, order)
-            case ("incident", group, text):
+            case IncidentReported(group, text):
                 listener.take_incident(group, msgspec.json.decode(text, type=Incident))
-            case ("found", text):
+            case StorageWarning(text):
                 self._log.warn(f"JetStream: {text}")
-            case ("failed", text):
+            case WalStatusChanged(text):
                 if not text:
                     self._log.info("JetStream: messages can be stored again")
                 elif text != self.failure:
                     self._log.error(f"JetStream: messages cannot be stored: {text}")
                 self.failure = text
-            case unknown:
-                raise ValueError(f"the stream thread reported {unknown!r}, which nobody knows")
+            case _:
+                assert_never(event)
 
     def _settle(self, ticket: int, outcome: Any) -> None:
         waiter = self._waiting.pop(ticket, None)

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.accounts import Account, Consumer, Stream
 from services.jetstream_node.consumers.config import consumer_config
@@ -24,14 +25,16 @@ from services.jetstream_node.showing import Showing
 from services.jetstream_node.views import healthz, jsz, raftz
 from services.jetstream_node.views.groupz import GroupReporter, GroupzOptions
 from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.events import (
+    Delivery,
+)
+from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.operations import Counters
 from services.shared.engine.streams import META
 from services.shared.member.encoding import encoded
 from services.shared.member.server_info import ServerInfo
 from services.shared.member.stream_endpoints import STREAM_ENDPOINTS
 from services.shared.member.system_services import Endpoint, EndpointError, SystemServices, server_subjects
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import Identity
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
 from services.shared.wire.json_text import compact
@@ -92,14 +95,14 @@ class SystemLoop:
             self._engine.unsubscribe(tag)
             self._engine.subscribe(account=system, subject=subject.encode(), tag=tag)
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """Somebody asks: a `deliver` event. Without a reply subject there is nobody to answer."""
-        if event[5]:
+        if event.reply:
             self._nursery.start_soon(self._answer, event)
 
-    async def _answer(self, event: Event) -> None:
-        _, tag, number, _, subject, reply, header_bytes, message = event
-        headers, body = message[:header_bytes], message[header_bytes:]
+    async def _answer(self, event: Delivery) -> None:
+        tag, number, subject, reply = event.tag, event.account, event.subject, event.reply
+        headers, body = event.headers, event.payload
         name = self._subjects[tag][1]
         text: bytes | None
         if name in _OWN_ENDPOINTS:

@@ -8,9 +8,10 @@ from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, Final
 
+from msgspec import Struct, field
+
 from services.monitor.fleet import NOT_FOUND, UNAVAILABLE, Told
 from services.monitor.json_pages import indented, written
-from services.shared.records.record import field, record
 from services.shared.wire.json_text import compact
 
 _CALLBACK: Final = re.compile(r"[A-Za-z_$][\w$.\[\]]{0,127}", re.ASCII)
@@ -37,8 +38,7 @@ class Form(Enum):
     VARIABLES = auto()
 
 
-@record(kw_only=False)
-class Answer:
+class Answer(Struct, frozen=True):
     """What goes back: the status, the body, its type, and further headers."""
 
     status: int

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec import Struct
+
 from services.monitor import query
 from services.monitor.answers import Form
 from services.monitor.fleet import ACCOUNT_STATISTICS
-from services.shared.records.record import record
 
 
-@record(kw_only=False)
-class Endpoint:
+class Endpoint(Struct, frozen=True):
     """One path. `asks` is the word by which servers are asked for it."""
 
     path: str

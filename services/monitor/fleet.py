@@ -10,10 +10,11 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
+from msgspec import Struct
+
 from services.monitor.json_pages import members_of, written
 from services.monitor.link_loop import LinkLostError, LinkTimeoutError, Take, UnansweredError
 from services.shared.member.stream_endpoints import STREAM_ENDPOINTS
-from services.shared.records.record import record
 from services.shared.runtime.role_plan import Identity
 
 ALL: Final = "*"
@@ -39,16 +40,14 @@ class Link(Protocol):
         """Hands each answer to `take` until that returns true or the time is over. Raises LinkLostError."""
 
 
-@record(kw_only=False)
-class Member:
+class Member(Struct, frozen=True):
     """A server, by its id and its name, which is the id where it has none."""
 
     id: str
     name: str
 
 
-@record
-class Told:
+class Told(Struct, frozen=True, kw_only=True):
     """What a server told: data as it wrote them in JSON, or its `error` with the `code` (503 when it did not answer)."""
 
     server: Member

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
+from msgspec.structs import replace
 from starlette.requests import Request
 
 from services.monitor.answers import Answer, page_of
 from services.monitor.fleet import Fleet, NoSuchServerError
-from services.shared.records.record import replace
 from services.shared.wire.json_text import compact
 
 PERMISSION: Final = ("user", "subject", "op", "queue")

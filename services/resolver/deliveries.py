@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 _LINE_BYTES_MAX: Final = 64 * 1024
 _END: Final = b"\r\n"
 
 
-@record
-class Delivery:
+class Delivery(Struct, frozen=True, kw_only=True):
     """A message for a subscription. A block of headers without a body says that nobody listens."""
 
     subject: str

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from msgspec import Struct, field
+
 from services.resolver.manner import manner
 from services.resolver.store import ClaimsStore, StoreFullError
 from services.shared.config.account_claims import claimed_account
@@ -15,7 +17,6 @@ from services.shared.config.options.operators import OperatorOptions
 from services.shared.identity.claims import ANY, Claims, read_claims, texts
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.records.record import field, record
 from services.shared.wire.json_text import compact
 
 DONE: Final = 200
@@ -23,8 +24,7 @@ FAILED: Final = 500
 UNREADABLE: Final = "n/a"
 
 
-@record
-class Outcome:
+class Outcome(Struct, frozen=True, kw_only=True):
     """What became of a request. `account` is empty where there were several; `fault` says why nothing was done.
 
     `changes` has the JWTs that are kept now, by account, and nothing for those that were removed.

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec import Struct
+
 from services.shared.config.options.operators import OperatorOptions
-from services.shared.records.record import record
 
 _ABOUT: Final = ("$SYS.REQ.ACCOUNT.*.CLAIMS.UPDATE", "$SYS.ACCOUNT.*.CLAIMS.UPDATE")
 
 
-@record
-class Manner:
+class Manner(Struct, frozen=True, kw_only=True):
     """`subjects` are those of requests, with their queue groups. The other texts begin an answer or are all of it.
 
     With `skipped` only accounts that are in force follow what is sent. A `stranger` is a JWT that no trusted operator has

@@ -6,7 +6,9 @@ import itertools
 from typing import TYPE_CHECKING, Final
 
 from services.router.own_traffic import OwnTraffic
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 from services.shared.subjects.tokens import is_valid_literal_subject
 
 if TYPE_CHECKING:
@@ -54,8 +56,7 @@ class ReportRelay:
         subject = f"$SYS.REQ.ACCOUNT.{account}.{endpoint}".encode()
         self._own.publish(account=self._system, subject=subject, reply=reply, body=body)
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """Passes on a response."""
-        _, _, _, _, subject, _, header_bytes, message = event
-        if (asker := self._open.get(subject)) is not None and (body := message[header_bytes:]):
-            self._own.publish(account=asker.number, subject=asker.reply, headers=message[:header_bytes], body=body)
+        if (asker := self._open.get(event.subject)) is not None and (body := event.payload):
+            self._own.publish(account=asker.number, subject=asker.reply, headers=event.headers, body=body)

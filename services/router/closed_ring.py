@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
-from services.shared.engine.views import ConnectionView, SubscriptionView, Traffic
-from services.shared.records.record import record
+from msgspec import Struct
+
+from services.shared.engine.events import FinalStats
+from services.shared.engine.views import ConnectionView, SubscriptionView
 from services.shared.wire.close_reasons import CloseReason
 
 SUBSCRIPTIONS_MAX: Final = 100_000
@@ -20,8 +22,7 @@ SUBSCRIPTIONS_MAX: Final = 100_000
 _TEXTS: Final = {int(reason): reason.text for reason in CloseReason}
 
 
-@record
-class Closed:
+class Closed(Struct, frozen=True, kw_only=True):
     """What is left of a connection. `stopped_ns` is wall-clock time; `note` is its note as JSON."""
 
     cid: int
@@ -29,18 +30,13 @@ class Closed:
     reason: int
     stopped_ns: int
     note: bytes
-    last: tuple[Any, ...] = ((0, 0, 0, 0), 0, 0, 0, 0, 0, 0)
-    """traffic, stalls, subscriptions, pending, opened, last input, round trip: see `engine/py/src/events.rs`"""
-    subscriptions: list[tuple[Any, ...]]
+    last: FinalStats = FinalStats()
+    subscriptions: list[SubscriptionView]
 
     @property
     def view(self) -> ConnectionView:
         """The connection as the engine saw it last."""
-        traffic, stalls, subscriptions, pending, opened, last_in, rtt = self.last
-        return ConnectionView(
-            self.cid, self.account, Traffic(*traffic), stalls, subscriptions, pending, opened, last_in, rtt, self.note,
-            None,
-        )  # fmt: skip
+        return ConnectionView(self.cid, self.account, *self.last, self.note, None)
 
     @property
     def reason_text(self) -> str:
@@ -50,7 +46,7 @@ class Closed:
     @property
     def subscription_views(self) -> list[SubscriptionView]:
         """Its subscriptions, as far as they are still remembered."""
-        return [SubscriptionView(*sub) for sub in self.subscriptions]
+        return list(self.subscriptions)
 
 
 class ClosedRing:

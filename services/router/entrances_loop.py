@@ -11,6 +11,8 @@ import time
 from typing import Final
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.admission.directory import Listener
 from services.router.admission.nonces import NONCE_ENTROPY_BYTES
@@ -23,7 +25,6 @@ from services.router.websocket.upgrade import Accepted, UpgradeKind, UpgradeRule
 from services.router.websocket.upgrade_loop import upgrade
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketLayer
 from services.shared.identity.errors import CertificateError
-from services.shared.records.record import record, replace
 from services.shared.runtime.tls import SecureStream, TlsError
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -32,8 +33,7 @@ BROWSER_FRAME_BYTES: Final = 4096
 """Largest frame sent to a browser (reference: wire protocol 5.2)."""
 
 
-@record
-class Entrance:
+class Entrance(Struct, frozen=True, kw_only=True):
     """How connections of one listener come up. `tls` of None is without; `upgrade` is set for WebSocket.
 
     `proxied`: a PROXY header may say whom a connection is for.

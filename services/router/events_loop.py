@@ -17,8 +17,24 @@ from services.router.newcomers import arrived, note_prefix, unsettled_note_text
 from services.router.own_traffic import payload_text
 from services.router.system_events import SystemEvents
 from services.router.tracer import Tracer
-from services.shared.engine.forwarding import Event, Forwarding
-from services.shared.engine.handover import Arrival
+from services.shared.engine.events import (
+    AutoUnsubscribed,
+    ClientAdmitted,
+    ClientInfoReceived,
+    ConnectionAccepted,
+    ConnectionClosed,
+    ConnectReceived,
+    Delivery,
+    Event,
+    LatencySampled,
+    MessageTraced,
+    PeerErrorReceived,
+    PeerInfoReceived,
+    PermissionViolation,
+    ProtocolTrace,
+    SlowConsumer,
+)
+from services.shared.engine.forwarding import Forwarding
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.events import Who
 from services.shared.member.role_link import is_link
@@ -31,7 +47,7 @@ EVENTS_MAX = 512
 PREFIXES_MAX = 1024
 """Ended connections whose names are kept for what is still to be traced of them."""
 
-_REASONS = {int(reason): reason for reason in CloseReason}
+
 
 
 class Servers(Protocol):
@@ -89,57 +105,57 @@ class EventSink:
         self._log = log
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
-        self.on_message: Callable[[Event], None] | None = None
-        self.on_served: Callable[[Event], None] | None = None
+        self.on_message: Callable[[Delivery], None] | None = None
+        self.on_served: Callable[[LatencySampled], None] | None = None
         self.servers: list[Servers] = []
         self.leafs: Leafs | None = None
 
     def take(self, event: Event) -> None:
         """Acts on one event."""
-        match event[0]:
-            case "connect":
-                if self.leafs is None or not self.leafs.connect(event[1], event[2]):
-                    self._desk.connect(event[1], event[2], Arrival(*event[3]) if event[3] else None)
-            case "admitted":
-                account = self._numbers.name(event[2])
-                self._census.join(account)
-                self._events.admitted(event[1], account)
-            case "arrived":
-                self._log.debug(f"{arrived(event[1], Arrival(*event[2])).log_prefix} - Client connection created")
-            case "closed":
-                self._closed(event)
-            case "violation":
-                self._log.error(f"{self._prefix(event[1])} - {violation_text(*event[2:])}")
-            case "served":
-                if self.on_served is not None:
-                    self.on_served(event)
-            case "slow":
-                write = self._log.warn if is_link(event[1]) else self._log.info
-                write(f"{self._prefix(event[1])} - {event[2]}")
-            case "spent":
-                _, cid, sid, most = event
-                name = sid.decode(errors="replace")
-                self._log.debug(f"{self._prefix(cid)} - Auto-unsubscribe limit of {most} reached for sid '{name}'")
-            case "peer":
-                if self.leafs is not None and self.leafs.heard(event[1], event[2]):
-                    return
-                for servers in self.servers:
-                    if servers.prefix(event[1]):
-                        servers.heard(event[1], event[2])
-            case "peer_error":
-                if self.leafs is not None:
-                    self.leafs.complained(event[1], event[2])
-            case "info":
-                self._check_info(event[1], event[2])
-            case "traced":
-                self._tracer.report(event, now_ns=time.time_ns())
-            case "trace":
-                self._trace(event)
-            case "deliver":
+        match event:
+            case Delivery():
                 if self.on_message is not None:
                     self.on_message(event)
-            case unknown:
-                raise ValueError(f"the engine reported {unknown!r}, which nobody knows")
+            case ConnectReceived():
+                if self.leafs is None or not self.leafs.connect(event.cid, event.json):
+                    self._desk.connect(event.cid, event.json, event.accepted)
+            case ClientAdmitted():
+                account = self._numbers.name(event.account)
+                self._census.join(account)
+                self._events.admitted(event.cid, account)
+            case ConnectionClosed():
+                self._closed(event)
+            case ConnectionAccepted():
+                self._log.debug(f"{arrived(event.cid, event.accepted).log_prefix} - Client connection created")
+            case PermissionViolation():
+                violation = violation_text(event.kind, event.subject, event.queue, event.sid)
+                self._log.error(f"{self._prefix(event.cid)} - {violation}")
+            case LatencySampled():
+                if self.on_served is not None:
+                    self.on_served(event)
+            case SlowConsumer():
+                write = self._log.warn if is_link(event.cid) else self._log.info
+                write(f"{self._prefix(event.cid)} - {event.text}")
+            case AutoUnsubscribed(cid, sid, limit):
+                name = sid.decode(errors="replace")
+                self._log.debug(f"{self._prefix(cid)} - Auto-unsubscribe limit of {limit} reached for sid '{name}'")
+            case PeerInfoReceived():
+                if self.leafs is not None and self.leafs.heard(event.cid, event.json):
+                    return
+                for servers in self.servers:
+                    if servers.prefix(event.cid):
+                        servers.heard(event.cid, event.json)
+            case PeerErrorReceived():
+                if self.leafs is not None:
+                    self.leafs.complained(event.cid, event.text)
+            case ClientInfoReceived():
+                self._check_info(event.cid, event.json)
+            case MessageTraced():
+                self._tracer.report(event, now_ns=time.time_ns())
+            case ProtocolTrace():
+                self._trace(event)
+            case _:
+                raise ValueError(f"unexpected engine event {type(event).__name__}")
 
     def flush(self, *, reported: bool = True) -> None:
         """Tells the system account what came of the events, or of what the engine has not `reported`."""
@@ -152,24 +168,24 @@ class EventSink:
             self._log.warn(f"{dropped - self._dropped} reports of the engine were dropped")
             self._dropped = dropped
 
-    def _closed(self, event: Event) -> None:
-        _, cid, account, code, detail, last, subs, about, came_in = event
-        if any(servers.closed(cid, _REASONS[code], detail) for servers in self.servers):
+    def _closed(self, event: ConnectionClosed) -> None:
+        cid, account, reason, detail, about = event.cid, event.account, event.reason, event.detail, event.metadata
+        if any(servers.closed(cid, reason, detail) for servers in self.servers):
             return
         if self.leafs is not None:
             who = self.leafs.who(cid)
-            if (note := self.leafs.closed(cid, _REASONS[code], detail)) is not None:
+            if (note := self.leafs.closed(cid, reason, detail)) is not None:
                 closed = Closed(
-                    cid=cid, account=account, reason=code, stopped_ns=time.time_ns(), note=note, last=last,
-                    subscriptions=subs,
+                    cid=cid, account=account, reason=reason, stopped_ns=time.time_ns(), note=note, last=event.stats,
+                    subscriptions=event.subscriptions,
                 )  # fmt: skip
                 self._ring.add(closed)
                 if who is not None:
                     self._events.leaf_ended(who, closed)
                 return
         newcomer = self._desk.forget(cid)
-        if newcomer is None and came_in:
-            newcomer = arrived(cid, Arrival(*came_in))
+        if newcomer is None and event.accepted:
+            newcomer = arrived(cid, event.accepted)
         prefix = newcomer.log_prefix if newcomer is not None else ""
         if about:
             note = json.loads(about)
@@ -177,12 +193,12 @@ class EventSink:
             prefix = note_prefix(cid, note)
         if prefix and self._log.traces:
             self._remember(cid, prefix)
-        log_closed(self._log, cid=cid, about=about, newcomer=newcomer, reason=_REASONS[code], detail=detail)
+        log_closed(self._log, cid=cid, about=about, newcomer=newcomer, reason=reason, detail=detail)
         text = about or (unsettled_note_text(newcomer) if newcomer is not None else b"")
         if text:
             closed = Closed(
-                cid=cid, account=account if about else None, reason=code, stopped_ns=time.time_ns(), note=text,
-                last=last, subscriptions=subs,
+                cid=cid, account=account if about else None, reason=reason, stopped_ns=time.time_ns(), note=text,
+                last=event.stats, subscriptions=event.subscriptions,
             )  # fmt: skip
             self._ring.add(closed)
             self._events.ended(closed)
@@ -194,12 +210,11 @@ class EventSink:
         except ValueError:
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
 
-    def _trace(self, event: Event) -> None:
-        _, cid, arrow, line, body = event
-        prefix = self._prefix(cid)
-        self._log.trace(f"{prefix} - {arrow} [{line.decode(errors='replace')}]")
-        if body:
-            self._log.trace(f"{prefix} - {arrow} {payload_text(body)}")
+    def _trace(self, event: ProtocolTrace) -> None:
+        prefix = self._prefix(event.cid)
+        self._log.trace(f"{prefix} - {event.arrow} [{event.line.decode(errors='replace')}]")
+        if event.payload:
+            self._log.trace(f"{prefix} - {event.arrow} {payload_text(event.payload)}")
 
     def _prefix(self, cid: int) -> str:
         """How the log names a connection. What it did last may be reported after its end."""

@@ -11,6 +11,8 @@ import os
 from collections.abc import Callable
 from typing import Final
 
+from msgspec import Struct
+
 from services.router.admission.desk import Desk, Rules
 from services.router.admission.directory import SYNTHETIC_SECRET_CHARS, Directory, Listener
 from services.router.admission.info import InfoTemplate
@@ -31,7 +33,6 @@ from services.shared.engine.rules import Permit, compile_permit
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.cluster_face import Face
 from services.shared.member.engine_limits import crew_size, engine_limits
-from services.shared.records.record import record
 from services.shared.runtime.control import ControlChannel
 from services.shared.runtime.resource_limits import memory_bytes
 from services.shared.runtime.role_plan import NATS_LISTENER, RolePlan
@@ -39,8 +40,7 @@ from services.shared.runtime.slices import go_first, let_others_go_first
 from services.shared.telemetry.log import Level, Logger
 
 
-@record
-class Foundation:
+class Foundation(Struct, frozen=True, kw_only=True):
     """The parts that need no event loop.
 
     `compile` makes the rules of other options, and raises ValueError; `templates` only what clients are told.

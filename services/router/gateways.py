@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.router.admission.advertising import split_host_port
 from services.shared.config.addresses import is_ip_address
 from services.shared.config.options.gateway import GatewayOptions
@@ -21,7 +23,6 @@ from services.shared.member.gateways.hashes import reply_hash, reply_start
 from services.shared.member.gateways.remote_clusters import Connection
 from services.shared.member.routes.handshake_loop import RouteLayers
 from services.shared.member.routes.membership import ROUTE_INTEREST_MAX, ROUTE_PAYLOAD_BYTES, vouching
-from services.shared.records.record import replace
 from services.shared.runtime.listeners import WILDCARDS
 from services.shared.runtime.role_plan import GATEWAY_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import trio
+from msgspec.structs import replace
 
 from services.router.account_reports import RELAY_TAG
 from services.router.admission.desk import Desk
@@ -21,11 +22,13 @@ from services.router.system_events import Speaker, SystemEvents, is_event
 from services.router.system_events_loop import system_events_loop
 from services.router.system_requests import NO_SYSTEM_ACCOUNT, STATISTICS, SystemRequests
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.events import (
+    Delivery,
+)
+from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.views import AccountView
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.server_info import server_info
-from services.shared.records.record import replace
 from services.shared.runtime.control import ReloadOutcome
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
@@ -181,13 +184,13 @@ class Inspection:
             for account in directory.accounts.values():
                 self.requests.serve(self._numbers.number(account.name), is_system=account.is_system)
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """Somebody asks or tells something: a `deliver` event."""
-        if event[1] == _STREAMS_TAG:
-            self._streams = event[7][event[6] :]
-        elif event[1] == RELAY_TAG:
+        if event.tag == _STREAMS_TAG:
+            self._streams = event.payload
+        elif event.tag == RELAY_TAG:
             self.requests.relay.take(event)
-        elif is_event(event[1]):
+        elif is_event(event.tag):
             self.events.take(event, now_ns=time.monotonic_ns())
         elif self._siblings is not None and self._nursery is not None:
             self._nursery.start_soon(self.requests.take_for_node, event, self._siblings)

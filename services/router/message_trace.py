@@ -6,15 +6,15 @@ import json
 from collections.abc import Sequence
 from typing import Any, Final
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.shared.wire.times import rfc3339
 
 CLIENT_KIND: Final = 0
 """What a connection is, as trace events number it (reference: wire protocol, legend)."""
 
 
-@record
-class Hop:
+class Hop(Struct, frozen=True, kw_only=True):
     """A connection that the message came from or went to; `queue` is empty for a plain subscription.
 
     `account` is empty where that is the account of who published.
@@ -27,8 +27,7 @@ class Hop:
     queue: str = ""
 
 
-@record
-class Crossing:
+class Crossing(Struct, frozen=True, kw_only=True):
     """The message goes on in another account as `after`: a stream there (`se`), or a request (`si`) that was `before`."""
 
     kind: str
@@ -37,8 +36,7 @@ class Crossing:
     after: str
 
 
-@record
-class TracedMessage:
+class TracedMessage(Struct, frozen=True, kw_only=True):
     """What the engine noted about a traced message."""
 
     account: str

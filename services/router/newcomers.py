@@ -10,6 +10,9 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.decision import ConnectionFacts
 from services.router.admission.directory import ConnectionType, Listener
 from services.router.admission.hello import SILENT, Hello
@@ -17,7 +20,6 @@ from services.router.admission.verdict import Admitted, claimed_identity, client
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.handover import Arrival
 from services.shared.identity.certificates import PeerCertificate
-from services.shared.records.record import record, replace
 
 CONNECTION_TYPES: Final = {
     Listener.CLIENT: ConnectionType.STANDARD,
@@ -27,8 +29,7 @@ DOORS: Final = (Listener.CLIENT, Listener.WEBSOCKET)
 """The listeners by the numbers that the engine knows them by."""
 
 
-@record
-class Newcomer:
+class Newcomer(Struct, frozen=True, kw_only=True):
     """What is known of a connection before it has said who it is. `started_ns` is wall-clock time.
 
     `account` is that of a user whose account had no room.

@@ -8,15 +8,14 @@ from functools import partial
 from typing import Any
 
 import trio
+from msgspec import Struct
 
 from services.shared.member.system_services import Asker
 from services.shared.profiling.profiles_loop import ProfileBusyError, Profiles
-from services.shared.records.record import record
 from services.shared.telemetry.log import Logger
 
 
-@record
-class Wanted:
+class Wanted(Struct, frozen=True, kw_only=True):
     """A profile: of `cpu` time, of memory (`allocs`, `heap`), of all stacks (`goroutine`), the latter also as text."""
 
     name: str

@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, Protocol
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.desk import Desk
 from services.router.admission.directory import Listener
 from services.router.admission.nonces import encode_nonce
@@ -18,7 +21,6 @@ from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.layers import TlsSession, WebsocketLayer, WebsocketSession
 from services.shared.identity.certificates import PeerCertificate
-from services.shared.records.record import record, replace
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -27,8 +29,7 @@ if TYPE_CHECKING:
     from services.shared.runtime.layered_stream import LayeredStream
 
 
-@record
-class Layers:
+class Layers(Struct, frozen=True, kw_only=True):
     """What was agreed below NATS before the hand-over."""
 
     websocket: WebsocketLayer | None = None

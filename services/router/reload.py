@@ -6,6 +6,8 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, assert_never
 
+from msgspec.structs import replace
+
 from services.router.admission.decision import effective_limits
 from services.router.admission.desk import Desk, Rules
 from services.router.admission.directory import ConnectionType, Directory, Listener, User, UserKind
@@ -19,7 +21,6 @@ from services.shared.engine.rules import Permit, compile_permit
 from services.shared.engine.views import ConnectionView
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.engine_limits import payload_limit, subscription_limit
-from services.shared.records.record import replace
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason

@@ -9,11 +9,14 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.router.client_info import client_info
 from services.router.newcomers import recall
 from services.router.own_traffic import OwnTraffic
-from services.shared.engine.forwarding import Event
-from services.shared.records.record import record
+from services.shared.engine.events import (
+    LatencySampled,
+)
 from services.shared.wire.json_text import compact
 from services.shared.wire.times import rfc3339
 
@@ -27,8 +30,7 @@ _DESCRIPTIONS: Final = {
 _ANSWERED: Final = 200
 
 
-@record
-class Measurement:
+class Measurement(Struct, frozen=True, kw_only=True):
     """How a timed request ended. Times are nanoseconds; `header` has the trace headers, line by line.
 
     `requestor` is JSON. `responder` has the members about who answered and its round trip, if that was a client here.
@@ -83,19 +85,16 @@ class Stopwatch:
         self._server_name = server_name
         self._draw_id = draw_id
 
-    def report(self, event: Event, *, now_ns: int) -> None:
+    def report(self, event: LatencySampled, *, now_ns: int) -> None:
         """Publishes the measurement of a `served` event of the engine. `now_ns` is wall-clock time."""
-        _, account, results, status, (requestor, requestor_rtt_ns, header), took_ns, answered_by = event
-        responder, responder_rtt_ns = b"", 0
-        if answered_by is not None:
-            cid, about, responder_rtt_ns = answered_by
-            responder = self._client(cid, about, responder_rtt_ns)
+        requestor, responder = event.requestor, event.responder
         measured = Measurement(
-            status=status, requestor=requestor, requestor_rtt_ns=requestor_rtt_ns, header=header, took_ns=took_ns,
-            responder=responder, responder_rtt_ns=responder_rtt_ns,
-        )  # fmt: skip
+            status=event.status, requestor=requestor.info, requestor_rtt_ns=requestor.rtt_ns, header=requestor.trace_headers,
+            took_ns=event.elapsed_ns, responder=self._client(responder.cid, responder.metadata, responder.rtt_ns) if responder else b"",
+            responder_rtt_ns=responder.rtt_ns if responder else 0,
+        )
         body = metric(measured, metric_id=self._draw_id(), now_ns=now_ns)
-        self._own.publish(account=account, subject=results, body=body)
+        self._own.publish(account=event.account, subject=event.results_subject, body=body)
 
     def _client(self, cid: int, about: bytes, rtt_ns: int) -> bytes:
         if not about:

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, assert_never
 
 import trio
+from msgspec.structs import replace
 
 from services.router.admission.desk import Rules
 from services.router.admission.directory import Listener
@@ -40,7 +41,6 @@ from services.router.tracer import Tracer
 from services.shared.config.options.node import Options
 from services.shared.member.cluster_face import Face, shown_cluster
 from services.shared.member.engine_limits import engine_limits
-from services.shared.records.record import replace
 from services.shared.runtime.control import (
     AccountSought,
     AskReload,
@@ -74,7 +74,10 @@ if TYPE_CHECKING:
     from services.router.leafs.leaf_roster import LeafPeer
     from services.router.leafs.leafs_loop import LeafLoops, LeafTerms
     from services.router.service_latency import Stopwatch
-    from services.shared.engine.forwarding import Event
+    from services.shared.engine.events import (
+        Delivery,
+        LatencySampled,
+    )
     from services.shared.engine.handover import Handover
     from services.shared.member.gateways.gateways_loop import GatewayLoops
     from services.shared.member.gateways.handshake_loop import GatewayLayers
@@ -161,7 +164,7 @@ class Serving:
         if self.channel is not None:
             self.channel.send(AskReload(ask_id=ask_id))
 
-    def _measured(self, event: Event) -> None:
+    def _measured(self, event: LatencySampled) -> None:
         """The answer of a service was timed."""
         if self._stopwatch is None:
             from services.router.service_latency import Stopwatch  # Only nodes that time services pay for it.
@@ -231,7 +234,7 @@ class Serving:
             rules
         )
 
-    def _take(self, event: Event) -> None:
+    def _take(self, event: Delivery) -> None:
         if self.roles.resolver is None or not self.roles.resolver.take(event):
             self.inspection.take(event)
 

@@ -11,11 +11,16 @@ import json
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
+from msgspec import Struct
+
 from services.router.audience import Audience
 from services.router.closed_ring import Closed
 from services.router.own_traffic import OwnTraffic
 from services.router.parties import UNKNOWN_ACCOUNT, client_of
-from services.shared.engine.forwarding import EngineControl, Event
+from services.shared.engine.events import (
+    Delivery,
+)
+from services.shared.engine.forwarding import EngineControl
 from services.shared.engine.views import AccountView
 from services.shared.member.accounts import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.member.events import (
@@ -31,7 +36,6 @@ from services.shared.member.events import (
 )
 from services.shared.member.heartbeat import AccountPulse, Heartbeat
 from services.shared.member.known_servers import KnownServers, server_of
-from services.shared.records.record import record
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.json_text import compact
 
@@ -42,8 +46,7 @@ _SHUTDOWN_TAG: Final = EVENT_TAGS + 1
 _EVENT_TAGS_END: Final = EVENT_TAGS + 2
 
 
-@record
-class Speaker:
+class Speaker(Struct, frozen=True, kw_only=True):
     """What this server says of itself: the block of its next message, its statistics, the figures of an account.
 
     `figures` takes the account's name and view, and its number of leaf nodes; `draw_id` makes up the name of an event.
@@ -56,8 +59,7 @@ class Speaker:
     draw_id: Callable[[], str]
 
 
-@record(kw_only=False)
-class _Came:
+class _Came(Struct, frozen=True):
     """A connection was let in, as a `leaf` that of a leaf node that came. Without `who` the engine did it, and knows who."""
 
     cid: int
@@ -67,8 +69,7 @@ class _Came:
     leaf: bool = False
 
 
-@record(kw_only=False)
-class _Went:
+class _Went(Struct, frozen=True):
     """A connection has ended, which was in this account. Who a leaf node was is known; who a client was its note says."""
 
     account: str
@@ -87,8 +88,7 @@ class _Went:
         return client_of(self.closed.cid, json.loads(self.closed.note), rtt_ns=self.closed.view.rtt_ns)
 
 
-@record(kw_only=False)
-class _Left:
+class _Left(Struct, frozen=True):
     """A connection went from this account to another one."""
 
     account: str
@@ -223,10 +223,10 @@ class SystemEvents:
 
     # What others tell.
 
-    def take(self, event: Event, *, now_ns: int) -> None:
+    def take(self, event: Delivery, *, now_ns: int) -> None:
         """Another server told of itself: a `deliver` event."""
-        _, tag, _, _, subject, _, header_bytes, body = event
-        server_id, name, cluster = server_of(subject, body[header_bytes:])
+        tag, subject = event.tag, event.subject
+        server_id, name, cluster = server_of(subject, event.payload)
         if not server_id:
             return
         if tag == _SHUTDOWN_TAG:

@@ -8,12 +8,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+
 from services.router.account_reports import ReportRelay
 from services.router.own_traffic import OwnTraffic
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.stream_endpoints import STREAM_ENDPOINTS
-from services.shared.records.record import record
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -48,8 +51,7 @@ _OWN_TAGS: Final = 1 << 16
 """Requests of accounts about themselves have tags from here on."""
 
 
-@record
-class _Request:
+class _Request(Struct, frozen=True, kw_only=True):
     endpoint: str
     headers: bytes
     body: bytes
@@ -121,7 +123,7 @@ class SystemRequests:
             tag = _OWN_TAGS + account * len(OWN_REQUESTS) + at
             self._own.subscribe(account=account, subject=subject, tag=tag)
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """Answers one request: a `deliver` event. Without a reply subject there is nobody to answer."""
         request = self._read(event)
         if request.asker.reply:
@@ -130,7 +132,7 @@ class SystemRequests:
         elif request.endpoint == STATISTICS:
             self.on_nudge()
 
-    async def take_for_node(self, event: Event, siblings: Siblings) -> None:
+    async def take_for_node(self, event: Delivery, siblings: Siblings) -> None:
         """The same in a node with several routers, whose clients all belong in the answer."""
         from services.router.role_links.siblings_loop import Query
         from services.router.views.merged_answers import MERGED, MergedRequest
@@ -174,20 +176,20 @@ class SystemRequests:
             parts = encoded(answer, request_headers=request.headers) if request.headers else {"body": answer}
             self._own.publish(account=request.asker.number, subject=request.asker.reply, **parts)
 
-    def _read(self, event: Event) -> _Request:
+    def _read(self, event: Delivery) -> _Request:
         from services.shared.member.system_services import Asker  # Loaded late, like the endpoints.
 
-        _, tag, account, sender, subject, reply, header_bytes, message = event
+        tag, account, sender = event.tag, event.account, event.sender
         of_account = ""
         if tag >= _OWN_TAGS:
             name, of_account = OWN_REQUESTS[(tag - _OWN_TAGS) % len(OWN_REQUESTS)][1], self._numbers.name(account)
         elif (name := self._names[tag]).startswith("ACCOUNT."):
-            of_account = subject.decode(errors="replace").split(".")[_ACCOUNT_TOKEN]
-        asker = Asker(cid=sender, account=of_account, is_trusted=self.is_role(sender), number=account, reply=reply)
+            of_account = event.subject.decode(errors="replace").split(".")[_ACCOUNT_TOKEN]
+        asker = Asker(cid=sender, account=of_account, is_trusted=self.is_role(sender), number=account, reply=event.reply)
         return _Request(
             endpoint=name,
-            headers=message[:header_bytes],
-            body=message[header_bytes:],
+            headers=event.headers,
+            body=event.payload,
             asker=asker,
             is_from_account=tag >= _OWN_TAGS,
         )

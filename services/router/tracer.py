@@ -8,7 +8,14 @@ from typing import Any
 
 from services.router.message_trace import Crossing, Hop, TracedMessage, trace_event
 from services.router.own_traffic import OwnTraffic
-from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.events import (
+    EgressStep,
+    MessageTraced,
+    ServiceImportStep,
+    StreamExportStep,
+    TraceStep,
+)
+from services.shared.engine.forwarding import Forwarding
 from services.shared.member.accounts import AccountNumbers
 
 GZIP_HEADER = b"NATS/1.0\r\nContent-Encoding: gzip\r\n\r\n"
@@ -28,43 +35,36 @@ class Tracer:
         self._numbers = numbers
         self._server = server
 
-    def report(self, event: Event, *, now_ns: int) -> None:
+    def report(self, event: MessageTraced, *, now_ns: int) -> None:
         """Publishes the event for a `traced` event of the engine. `now_ns` is wall-clock time."""
-        _, cid, account, (destination, subject, mapped), header, size, zipped, steps, unnamed = event
         message = TracedMessage(
-            account=self._numbers.name(account),
-            subject=subject.decode(errors="replace"),
-            mapped=mapped.decode(errors="replace"),
-            header=header,
-            size_bytes=size,
-            publisher=Hop(cid=cid, name=self._name(cid)),
-            steps=[self._step(step) for step in steps],
-            unnamed=unnamed,
+            account=self._numbers.name(event.account),
+            subject=_decode(event.subjects.published),
+            mapped=_decode(event.subjects.mapped),
+            header=event.headers,
+            size_bytes=event.size_bytes,
+            publisher=Hop(cid=event.cid, name=self._name(event.cid)),
+            steps=[self._step(step) for step in event.steps],
+            unnamed=event.omitted_steps,
         )
         body = trace_event(message, server=self._server(), now_ns=now_ns)
         headers = b""
-        if zipped:
+        if event.gzip:
             # Imported here: hardly anybody asks for it.
             import gzip
 
             headers, body = GZIP_HEADER, gzip.compress(body)
-        self._own.publish(account=account, subject=destination, headers=headers, body=body)
+        self._own.publish(account=event.account, subject=event.subjects.destination, headers=headers, body=body)
 
-    def _step(self, step: tuple[Any, ...]) -> Hop | Crossing:
-        """What the engine noted as `(kind, account, ...)`."""
-        kind, account, *rest = step
-        name = "" if account is None else self._numbers.name(account)
-        if kind == "eg":
-            cid, subject, group = rest
-            return Hop(
-                cid=cid,
-                name=self._name(cid),
-                account=name,
-                subject=subject.decode(errors="replace"),
-                queue=group.decode(errors="replace"),
-            )
-        *before, after = (subject.decode(errors="replace") for subject in rest)
-        return Crossing(kind=kind, account=name, before="".join(before), after=after)
+    def _step(self, step: TraceStep) -> Hop | Crossing:
+        account = "" if step.account is None else self._numbers.name(step.account)
+        match step:
+            case EgressStep(cid=cid, subject=subject, queue=queue):
+                return Hop(cid=cid, name=self._name(cid), account=account, subject=_decode(subject), queue=_decode(queue))
+            case StreamExportStep():
+                return Crossing(kind="se", account=account, before="", after=_decode(step.to_subject))
+            case ServiceImportStep():
+                return Crossing(kind="si", account=account, before=_decode(step.from_subject), after=_decode(step.to_subject))
 
     def _name(self, cid: int) -> str:
         views = self._engine.views.connections([cid])
@@ -72,3 +72,7 @@ class Tracer:
             return ""
         name: str = json.loads(views[0].about).get("name", "")
         return name
+
+
+def _decode(subject: bytes) -> str:
+    return subject.decode(errors="replace")

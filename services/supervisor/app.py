@@ -12,8 +12,9 @@ import time
 from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct, field
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import field, record
 from services.shared.runtime import garbage
 from services.shared.runtime.commit import own_commit
 from services.shared.runtime.log_stream import LogTargetError
@@ -38,8 +39,7 @@ EXIT_BROKEN: Final = 70
 TEMPORARY_DIR: Final = "/tmp"
 
 
-@record
-class Launch:
+class Launch(Struct, frozen=True, kw_only=True):
     """How the node was started. `program` names the executable in file names and syslog, `argv` is for views.
 
     `ahead` has roles, by name, that were forked before the options were known and wait for their plans.

@@ -8,24 +8,23 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 
+from msgspec import Struct
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import record
 from services.shared.runtime.link_passing import RENDEZVOUS, sibling_rendezvous
 from services.shared.runtime.role_plan import Identity, RolePlan
 from services.supervisor.plan import NodePlan
 from services.supervisor.roles import LINKS_FROM, LINKS_TO, RoleSpec
 
 
-@record(kw_only=False)
-class Rendezvous:
+class Rendezvous(Struct, frozen=True):
     """The socket pair over which a router is passed its role links."""
 
     router_end: int
     role_end: int
 
 
-@record
-class OpenListener:
+class OpenListener(Struct, frozen=True, kw_only=True):
     """A listener of the plan that is open. `address` is the configured host with the real port."""
 
     fd: int
@@ -34,8 +33,7 @@ class OpenListener:
     bound_host: str
 
 
-@record
-class Node:
+class Node(Struct, frozen=True, kw_only=True):
     """`program` names the executable in messages and file names; `started_ns` is the wall clock.
 
     `rendezvous` is by router number. `own_listeners` are those of further routers, by role and name. `is_separate`: this

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import record, replace
 from services.shared.runtime.listeners import USUAL, Manner
 from services.shared.runtime.role_plan import (
     CLUSTER_LISTENER,
@@ -30,8 +32,7 @@ class PlanError(Exception):
     """The options contradict each other; the text is nats-server's `[FTL]` line."""
 
 
-@record
-class ListenerSpec:
+class ListenerSpec(Struct, frozen=True, kw_only=True):
     """An address to listen on before anything starts. `port` -1 picks a free one.
 
     `manner` is shared where several routers of the node have a socket each, late where routes come before clients.
@@ -63,8 +64,7 @@ class ListenerSpec:
                 return f'Error listening on port: {host}:{max(self.port, 0)}, "{reason}"'
 
 
-@record
-class NodePlan:
+class NodePlan(Struct, frozen=True, kw_only=True):
     """The roles to start, in this order, and what to listen on, in this order."""
 
     roles: tuple[RoleSpec, ...]

@@ -17,15 +17,14 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 SUPERVISOR: Final = "supervisor"
 _TEMPORARY_PREFIX: Final = "natsfleet-"
 _RECORD_BYTES_MAX: Final = 65_536
 
 
-@record
-class ReadinessRecord:
+class ReadinessRecord(Struct, frozen=True, kw_only=True):
     """A role that serves. `since` is RFC 3339 in UTC; `roles` is filled in the supervisor's record: all it wants up."""
 
     role: str

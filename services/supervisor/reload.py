@@ -9,8 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from msgspec import Struct
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import record
 from services.shared.telemetry.log import Level
 
 if TYPE_CHECKING:
@@ -21,8 +22,7 @@ class ReloadError(Exception):
     """The new configuration is not taken; the text stands behind `Failed to reload server configuration:`."""
 
 
-@record
-class Reloaded:
+class Reloaded(Struct, frozen=True, kw_only=True):
     """The options now in force and the lines that say what changed, the closing one included; `level` is theirs."""
 
     options: Options

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.records.record import record, replace
+from msgspec import Struct
+from msgspec.structs import replace
 
 MILLISECOND_NS: Final = 1_000_000
 FIRST_DELAY_NS: Final = 100 * MILLISECOND_NS
@@ -19,24 +20,21 @@ STABLE_NS: Final = 30_000 * MILLISECOND_NS
 FAILED_STARTS_MAX: Final = 5
 
 
-@record
-class History:
+class History(Struct, frozen=True, kw_only=True):
     """What counts of a role's past: deaths in a row, and those of them before it was ready."""
 
     deaths: int = 0
     failed_starts: int = 0
 
 
-@record
-class RestartAt:
+class RestartAt(Struct, frozen=True, kw_only=True):
     """Start the role again at this time."""
 
     at_ns: int
     history: History
 
 
-@record
-class GiveUp:
+class GiveUp(Struct, frozen=True, kw_only=True):
     """The role can't be kept up."""
 
     failed_starts: int

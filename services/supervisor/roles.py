@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 LINKS_TO: Final = "to"
 LINKS_FROM: Final = "from"
@@ -17,8 +17,7 @@ RESOLVER: Final = "resolver"
 """What roles need that is no listener: streams are to be served, JWTs of accounts to be taken."""
 
 
-@record
-class RoleSpec:
+class RoleSpec(Struct, frozen=True, kw_only=True):
     """One row of the role table.
 
     `module` has `run(plan) -> int`. An `essential` role decides about the node: it is ready when all of these are, and

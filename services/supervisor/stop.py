@@ -8,20 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.supervisor.roles import RoleSpec
 
 
-@record
-class Ask:
+class Ask(Struct, frozen=True, kw_only=True):
     """Ask this role to stop; it has until the deadline."""
 
     role: str
     grace_ns: int
 
 
-@record
-class Kill:
+class Kill(Struct, frozen=True, kw_only=True):
     """This role had its time."""
 
     role: str

@@ -12,9 +12,10 @@ import signal
 import sys
 from typing import Any
 
+from msgspec.structs import replace
+
 from services.shared.config.options.node import FleetOptions, LogOptions, Options
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import replace
 from services.shared.runtime.parent_death import set_parent_death_signal
 from services.shared.runtime.process_end import end_process
 from services.supervisor.app import Launch, run_node

@@ -12,7 +12,12 @@ from services.router.rib.permits import PermitBook
 from services.router.rules import compile_rules
 from services.shared.config.load import load_options
 from services.shared.config.overrides import FlagOverrides
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    ClientInfoReceived,
+    ConnectionClosed,
+    ConnectReceived,
+    Event,
+)
 from services.shared.engine.handover import Arrival
 from services.shared.engine.manual import ManualForwarding
 from services.shared.engine.rules import Permit, compile_permit
@@ -82,11 +87,11 @@ class ManualRouter:
 
     def _take(self, event: Event) -> None:
         match event:
-            case "connect", cid, arguments, came_in:
-                self.desk.connect(cid, arguments, Arrival(*came_in) if came_in else None)
-            case "closed", cid, *_:
+            case ConnectReceived(cid, arguments, came_in):
+                self.desk.connect(cid, arguments, came_in)
+            case ConnectionClosed(cid):
                 self.desk.forget(cid)
-            case "info", cid, text if not is_json(text):
+            case ClientInfoReceived(cid, text) if not is_json(text):
                 self.engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
 
 

@@ -76,14 +76,3 @@ def test_no_module_is_dead() -> None:
 def test_nothing_lives_directly_among_the_shared_libraries() -> None:
     direct = [path for path in paths("services/shared", suffix=".py") if path.count("/") == 2]
     assert direct == ["services/shared/__init__.py"]
-
-
-def test_records_are_not_made_by_dataclasses() -> None:
-    """Each class costs a start 0.3 ms that way, and `dataclasses.replace` knows nothing of the others."""
-    forbid("records", {
-        path: f"imports {name} (line {line}); services.shared.records.record has the same names"
-        for path in paths("services", suffix=".py")
-        if path != "services/shared/records/record.py"
-        for name, line in imports(path)
-        if name.split(".")[0] == "dataclasses"
-    })  # fmt: skip

@@ -6,6 +6,7 @@
 pub mod backup;
 pub mod consumer;
 pub mod entry;
+pub mod error_codes;
 pub mod formats;
 pub mod groups;
 pub mod store;

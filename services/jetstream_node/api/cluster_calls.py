@@ -19,6 +19,7 @@ from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.config import stream_config
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.streams import META
+from services.shared.wire.jetstream_errors import ErrorCode
 
 _PEER: Final = Struct("JSApiStreamRemovePeerRequest", {"peer": "string"})
 _SERVER: Final = Struct("JSApiMetaServerRemoveRequest", {"peer": "string", "peer_id": "string"})
@@ -67,19 +68,19 @@ class ClusterCalls:
     async def replace_peer(self, request: Request) -> Payload:
         """Another node takes the place of one that has a stream; that one keeps it until the other has everything."""
         if not request.body:
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         given = read(request.body, _PEER, strict=self.options.strict)
         async with self._turns:
             stream = request.stream()
             number = self._number(given.get("peer", ""))
             if number not in stream.row.peers:
-                raise Refusal(10040)
+                raise Refusal(ErrorCode.PEER_NOT_MEMBER)
             await self._replace(request, stream, number)
         return {"success": True}
 
     async def _replace(self, request: Request, stream: Stream, number: int) -> None:
         if not self._assigning.has_majority(stream):
-            raise Refusal(10118)
+            raise Refusal(ErrorCode.STREAM_OFFLINE)
         peers = self._assigning.replace(stream, number)
         await self._assigning.update(request.account, stream, stream.config, now=request.now, peers=peers)
 
@@ -94,7 +95,7 @@ class ClusterCalls:
             stream = request.stream()
             origin = stream.row.origin
             if origin is None:
-                raise Refusal(10129)
+                raise Refusal(ErrorCode.NO_RECONFIGURATION)
             config = stream_config(origin.config)
             await self._assigning.update(request.account, stream, config, now=request.now, peers=origin.peers)
         return await self._assigning.shown(stream, now=request.now, versions=True)
@@ -115,11 +116,11 @@ class ClusterCalls:
 
     def _server(self, request: Request) -> int:
         if not request.body:
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         given = read(request.body, _SERVER, strict=self.options.strict)
         number = self._number(given.get("peer_id") or given.get("peer", ""))
         if not number:
-            raise Refusal(10044)
+            raise Refusal(ErrorCode.SERVER_NOT_MEMBER)
         return number
 
     async def purge_account(self, request: Request) -> Payload:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from services.jetstream_node import advisories
 from services.jetstream_node.accounts import Account, Consumer, Stream
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Payload, Request, consumer_info, page
@@ -19,7 +21,7 @@ from services.jetstream_node.refusals import Refusal, invalid_json
 from services.jetstream_node.showing import Showing
 from services.jetstream_node.subjects import short_hash
 from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
-from services.shared.records.record import replace
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.times import ZERO_TIME
 
@@ -52,16 +54,16 @@ class ConsumerCalls:
         if rest:
             name, subject = rest[0], ".".join(rest[1:])
             if "/" in name or "\\" in name:
-                raise Refusal(10127)
+                raise Refusal(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
             if config["durable_name"] and config["durable_name"] != name:
-                raise Refusal(10017)
+                raise Refusal(ErrorCode.DURABLE_SUBJECT_MISMATCH)
             if subject and config["filter_subjects"]:
-                raise Refusal(10137)
+                raise Refusal(ErrorCode.FILTERS_WITH_SUBJECT_API)
             if subject and config["filter_subject"] != subject:
-                raise Refusal(10131)
+                raise Refusal(ErrorCode.FILTER_SUBJECT_MISMATCH)
             config["name"] = name
         elif config["durable_name"]:
-            raise Refusal(10020)
+            raise Refusal(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
         return await self._create(request, config, action)
 
     async def create_durable(self, request: Request) -> Payload:
@@ -69,9 +71,9 @@ class ConsumerCalls:
         given, action = self._read(request)
         config = given["config"]
         if not config["durable_name"]:
-            raise Refusal(10018)
+            raise Refusal(ErrorCode.DURABLE_NAME_REQUIRED)
         if config["durable_name"] != request.words[1]:
-            raise Refusal(10017)
+            raise Refusal(ErrorCode.DURABLE_SUBJECT_MISMATCH)
         config["name"] = config["durable_name"]
         return await self._create(request, config, action)
 
@@ -81,7 +83,7 @@ class ConsumerCalls:
         if action not in ACTIONS:
             raise invalid_json(f"unknown consumer action: {quote(action)}")
         if given.get("stream_name", "") != request.words[0]:
-            raise Refusal(10056)
+            raise Refusal(ErrorCode.STREAM_NAME_MISMATCH)
         return {"config": consumer_config(given.get("config", {}))}, action
 
     async def _create(self, request: Request, config: Config, action: str) -> Payload:
@@ -95,11 +97,11 @@ class ConsumerCalls:
         known = stream.consumers.get(name)
         if known is None:
             if action == "update":
-                raise Refusal(10149)
+                raise Refusal(ErrorCode.CONSUMER_DOES_NOT_EXIST)
             self._capacity.check_consumer(account, stream, name)
         else:
             if action == "create" and known.config != config:
-                raise Refusal(10148)
+                raise Refusal(ErrorCode.CONSUMER_EXISTS)
             bound = known.config["deliver_subject"] != config["deliver_subject"] and await self._is_bound(stream, known)
             config = rules.updated(known.config, config, bound=bound)
         if stream.config["retention"] == "workqueue" and not config["direct"]:
@@ -172,7 +174,7 @@ class ConsumerCalls:
     async def info(self, request: Request) -> Payload:
         """One consumer."""
         if not is_empty(request.body):
-            raise Refusal(10038)
+            raise Refusal(ErrorCode.EMPTY_REQUEST_EXPECTED)
         stream, consumer = request.consumer()
         view = await self._view(stream, consumer.name)
         return await self._info(stream, consumer, view, now=request.now, versions=True)
@@ -180,7 +182,7 @@ class ConsumerCalls:
     async def delete(self, request: Request) -> Payload:
         """Removes a consumer."""
         if not is_empty(request.body):
-            raise Refusal(10038)
+            raise Refusal(ErrorCode.EMPTY_REQUEST_EXPECTED)
         stream, consumer = request.consumer()
         await self._lifecycle.delete_consumer(request.account, stream, consumer)
         return {"success": True}
@@ -206,7 +208,7 @@ class ConsumerCalls:
             raise invalid_json("consumer group not specified")
         stream, consumer = request.consumer()
         if group not in consumer.config["priority_groups"]:
-            raise Refusal(10160)
+            raise Refusal(ErrorCode.PRIORITY_GROUP_UNKNOWN)
         await self._keeping.order(stream.group, {"unpin": {"name": consumer.name, "group": group}})
         return {}
 

@@ -6,6 +6,8 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeAlias
 
+from msgspec import Struct
+
 from services.jetstream_node.accounts import Account, limits_shown
 from services.jetstream_node.api.calls import BY_META, BY_STREAM, CLUSTERED, OF_SYSTEM, REFUSED
 from services.jetstream_node.api.cluster_calls import ClusterCalls
@@ -19,7 +21,7 @@ from services.jetstream_node.configs import API_LEVEL
 from services.jetstream_node.copying.identity import told_identity
 from services.jetstream_node.refusals import Refusal
 from services.shared.config.options.accounts import AccountJetStream
-from services.shared.records.record import record
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import compact
 
 Handler: TypeAlias = Callable[[Request], Awaitable[Payload]]
@@ -54,8 +56,7 @@ CHANGES: Final = (
 """How requests begin that change a stream: for each stream they are carried out one after another."""
 
 
-@record(kw_only=False)
-class Call:
+class Call(Struct, frozen=True):
     """A request that can be made. Without a `handler` it takes several nodes."""
 
     pattern: str
@@ -82,8 +83,7 @@ class Call:
         return words[1] if self.pattern.startswith("CONSUMER.") and len(words) > 1 else ""
 
 
-@record
-class Answer:
+class Answer(Struct, frozen=True, kw_only=True):
     """What goes back. `counted`: it shows in the figures and in the audit; `err_code`: why it is a refusal."""
 
     body: bytes
@@ -166,17 +166,17 @@ class Desk:
             if not account.is_system or call.handler is None:
                 return None
         elif account.is_system and call.pattern != "INFO":
-            return Answer(body=_envelope(_SYSTEM_RESPONSE, {"error": Refusal(10039).members()}))
+            return Answer(body=_envelope(_SYSTEM_RESPONSE, {"error": Refusal(ErrorCode.NOT_ENABLED_FOR_ACCOUNT).members()}))
         try:
             _check_level(headers)
             if account.limits is None and call.pattern not in OF_SYSTEM:
-                raise Refusal(10039)
+                raise Refusal(ErrorCode.NOT_ENABLED_FOR_ACCOUNT)
             if call.handler is None:
-                raise Refusal(10010)
+                raise Refusal(ErrorCode.CLUSTER_REQUIRED)
             request = Request(account=account, words=words, body=body, now_ns=now_ns, headers=headers)
             payload = await call.handler(request)
         except Refusal as refusal:
-            if call.pattern in _SILENT and refusal.err_code in (10014, 10059):
+            if call.pattern in _SILENT and refusal.err_code in (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND):
                 return None
             return self.refuse(account, call, refusal)
         counted = call.pattern not in _UNCOUNTED
@@ -239,4 +239,4 @@ def _check_level(headers: bytes) -> None:
     """A client may want a server that can more than this one."""
     wanted = _LEVEL.search(headers) if headers else None
     if wanted is not None and not (wanted[1].isdigit() and int(wanted[1]) <= API_LEVEL):
-        raise Refusal(10185)
+        raise Refusal(ErrorCode.API_LEVEL_REQUIRED)

@@ -8,9 +8,10 @@ from services.jetstream_node.api.request import Payload, Request
 from services.jetstream_node.backup.consumers import ConsumerState, set_state_order
 from services.jetstream_node.backup.loading import check_batch_size, load_batch
 from services.jetstream_node.keeping import Keeping
-from services.jetstream_node.refusals import UNAVAILABLE, Refusal
+from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.archives import SequenceRange
+from services.shared.wire.jetstream_errors import ErrorCode
 
 
 class ImportBatch(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -41,14 +42,14 @@ class ImportCall:
         """Answers the last fragment with the stream's totals."""
         stream = request.stream()
         if not is_staged(stream.config):
-            raise Refusal(10003, "only a stream that was created for a migration accepts imports")
+            raise Refusal(ErrorCode.BAD_REQUEST, "only a stream that was created for a migration accepts imports")
         try:
             encoded = self._reassemble(request, msgspec.msgpack.decode(request.body, type=Fragment))
             if encoded is None:
                 return {}
             batch = msgspec.msgpack.decode(encoded, type=ImportBatch)
         except msgspec.DecodeError as error:
-            raise Refusal(10003, f"invalid import request: {error}") from None
+            raise Refusal(ErrorCode.BAD_REQUEST, f"invalid import request: {error}") from None
         loaded = await load_batch(self._keeping, stream, batch.entries, batch.remove)
         for name, state in batch.consumers.items():
             await self._keeping.order(stream.group, set_state_order(name, state))
@@ -59,7 +60,7 @@ class ImportCall:
         check_batch_size(fragment.total, max_payload=self._max_payload)
         buffer = self._buffers.pop(account, {}).get(group, bytearray()) if fragment.offset else bytearray()
         if len(buffer) != fragment.offset:
-            raise Refusal(UNAVAILABLE, "earlier fragments of the batch are missing; send it again")
+            raise Refusal(ErrorCode.UNAVAILABLE, "earlier fragments of the batch are missing; send it again")
         buffer += fragment.data
         if len(buffer) >= fragment.total:
             return buffer

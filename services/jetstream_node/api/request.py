@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final, TypeVar
 
+from msgspec import Struct
+
 from services.jetstream_node.accounts import Account, Consumer, Stream
 from services.jetstream_node.configs import Config
 from services.jetstream_node.refusals import Refusal
-from services.shared.records.record import record
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
 T = TypeVar("T")
@@ -18,8 +20,7 @@ LIST_PAGE: Final = 256
 Payload = dict[str, Any]
 
 
-@record
-class Request:
+class Request(Struct, frozen=True, kw_only=True):
     """Who asks for what. `words` are the parts of the subject that the call leaves open; `now_ns` is the wall clock."""
 
     account: Account
@@ -37,7 +38,7 @@ class Request:
         """The stream that the subject names. Raises Refusal."""
         stream = self.account.streams.get(self.words[0])
         if stream is None:
-            raise Refusal(10059)
+            raise Refusal(ErrorCode.STREAM_NOT_FOUND)
         return stream
 
     def consumer(self) -> tuple[Stream, Consumer]:
@@ -45,7 +46,7 @@ class Request:
         stream = self.stream()
         consumer = stream.consumers.get(self.words[1])
         if consumer is None:
-            raise Refusal(10014)
+            raise Refusal(ErrorCode.CONSUMER_NOT_FOUND)
         return stream, consumer
 
 

@@ -13,6 +13,7 @@ from services.jetstream_node.nodes.nodes_loop import Nodes
 from services.jetstream_node.refusals import Refusal
 from services.shared.engine.streams import META
 from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 
 _REQUEST: Final = Struct("JSApiMetaRescueRequest", {"quorum_needed": "int"})
 
@@ -32,7 +33,7 @@ class RescueCall:
         answer: Payload = {"server": own.name, "server_id": own.server_id}
         try:
             if not request.body:
-                raise Refusal(10003)
+                raise Refusal(ErrorCode.BAD_REQUEST)
             wanted = read(request.body, _REQUEST, strict=True).get("quorum_needed", 0)
             quorum = await self._check(wanted)
         except Refusal as refusal:
@@ -60,4 +61,4 @@ class RescueCall:
 
 
 def _not_applied(why: str) -> Refusal:
-    return Refusal(10224, f"JetStream system rescue not applied: raft: {why}", code=400)
+    return Refusal(ErrorCode.RESCUE_FAILED, f"JetStream system rescue not applied: raft: {why}")

@@ -22,6 +22,7 @@ from services.jetstream_node.streams.config import REQUEST, shown_stream, stream
 from services.jetstream_node.subjects import is_too_long
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import compact
 
 _PAGE: Final = {"offset": "int", "subject": "string"}
@@ -83,11 +84,11 @@ class StreamCalls:
         config = self._read_config(request, or_empty=True)
         account = request.account
         if config["sealed"]:
-            raise Refusal(10052, "stream configuration for create can not be sealed")
+            raise Refusal(ErrorCode.STREAM_CONFIG_INVALID, "stream configuration for create can not be sealed")
         async with self._turns:
             known = account.streams.get(config["name"])
             if known is not None and known.config != config:
-                raise Refusal(10058)
+                raise Refusal(ErrorCode.STREAM_NAME_IN_USE)
             if known is None:
                 rules.refuse_overlap(config, account.rivals(config))
                 self._capacity.check_stream(account, config)
@@ -101,13 +102,13 @@ class StreamCalls:
     def _read_config(self, request: Request, *, or_empty: bool) -> Config:
         name = request.words[0]
         if "/" in name or "\\" in name:
-            raise Refusal(10128)
+            raise Refusal(ErrorCode.STREAM_NAME_HAS_SEPARATOR)
         if or_empty and not request.body:
-            raise Refusal(10056)
+            raise Refusal(ErrorCode.STREAM_NAME_MISMATCH)
         given = read(request.body or b"{}", REQUEST, strict=self.options.strict)
         pedantic = given.pop("pedantic", False)
         if given.get("name", "") != name and (or_empty or given.get("name")):
-            raise Refusal(10056)
+            raise Refusal(ErrorCode.STREAM_NAME_MISMATCH)
         config = self._completed(stream_config(given), pedantic=pedantic)
         mirror = config["mirror"] or {}
         origin = request.account.streams.get(mirror.get("name", ""))
@@ -141,18 +142,18 @@ class StreamCalls:
         if not scales and not moves:
             return None
         if scales and moves:
-            raise Refusal(10123)
+            raise Refusal(ErrorCode.MOVE_AND_SCALE)
         if stream.row.origin is not None:
             is_move = stream.row.origin.config.get("placement") != stream.row.config.get("placement")
-            raise Refusal(10124 if is_move else 10226)
+            raise Refusal(ErrorCode.MOVE_IN_PROGRESS if is_move else ErrorCode.RECONFIGURATION_IN_PROGRESS)
         if not self._assigning.has_majority(stream):
-            raise Refusal(10118)
+            raise Refusal(ErrorCode.STREAM_OFFLINE)
         return self._assigning.place(config, kept=stream.row.peers)
 
     async def delete(self, request: Request) -> Payload:
         """Removes a stream."""
         if not is_empty(request.body):
-            raise Refusal(10038)
+            raise Refusal(ErrorCode.EMPTY_REQUEST_EXPECTED)
         async with self._turns:
             await self._assigning.delete(request.account, request.stream())
         return {"success": True}
@@ -191,11 +192,11 @@ class StreamCalls:
         given = read_optional(request.body, _PURGE, strict=self.options.strict)
         stream = request.stream()
         if given.get("seq") and given.get("keep"):
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         if stream.config["sealed"]:
-            raise Refusal(10109)
+            raise Refusal(ErrorCode.STREAM_SEALED)
         if stream.config["deny_purge"]:
-            raise Refusal(10110)
+            raise Refusal(ErrorCode.PURGE_DENIED)
         answer = await self._keeping.order(stream.group, {"purge": given})
         return {"success": True, "purged": answer["purged"]}
 
@@ -206,20 +207,20 @@ class StreamCalls:
         wanted = {name for name, value in given.items() if value and name != "no_hdr"}
         several = wanted & {"batch", "max_bytes", "multi_last", "up_to_seq", "up_to_time"}
         if not wanted or several or any(both <= wanted for both in _NOT_TOGETHER):
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         view = await self._keeping.view(stream.group, {"message": given})
         return {"message": view["message"]}
 
     async def delete_message(self, request: Request) -> Payload:
         """Removes one message."""
         if not request.body:
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         given = read(request.body, _DELETE_MESSAGE, strict=self.options.strict)
         stream = request.stream()
         if stream.config["sealed"]:
-            raise Refusal(10109)
+            raise Refusal(ErrorCode.STREAM_SEALED)
         if stream.config["deny_delete"]:
-            raise Refusal(10057, "message delete not permitted", code=500)
+            raise Refusal(ErrorCode.MESSAGE_DELETE_FAILED, "message delete not permitted")
         try:
             await self._keeping.order(stream.group, {"delete_message": given})
         except Refusal as refusal:
@@ -231,11 +232,11 @@ class StreamCalls:
         """A backup, which is sent after the answer."""
         stream = request.stream()
         if not request.body:
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         given = read(request.body, _SNAPSHOT, strict=self.options.strict)
         deliver = given.get("deliver_subject", "")
         if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
-            raise Refusal(10015)
+            raise Refusal(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
         piece_bytes = min(max(given.get("chunk_size") or 128 << 10, 1 << 10), 1 << 20)
         window_bytes = min(max(given.get("window_size") or 8 << 20, piece_bytes), 32 << 20)
         state = (await self._keeping.view(stream.group, {"info": {}}))["state"]
@@ -248,14 +249,14 @@ class StreamCalls:
     async def restore(self, request: Request) -> Payload:
         """The way back: where the backup is to be sent."""
         if not request.body:
-            raise Refusal(10003)
+            raise Refusal(ErrorCode.BAD_REQUEST)
         given = read(request.body, _RESTORE, strict=self.options.strict)
         config = stream_config(given.get("config", {}))
         if config["name"] != request.words[0]:
-            raise Refusal(10056)
+            raise Refusal(ErrorCode.STREAM_NAME_MISMATCH)
         account = request.account
         if config["name"] in account.streams:
-            raise Refusal(10130)
+            raise Refusal(ErrorCode.RESTORE_NAME_IN_USE)
         config = self._completed(config)
         rules.refuse_overlap(config, account.rivals(config))
         self._capacity.check_stream(account, config)
@@ -309,4 +310,4 @@ def _refuse_tighter_limits(consumers: dict[str, Config], config: Config) -> None
         if (0 < most < consumer["max_ack_pending"]) or (0 < longest_ns < consumer["inactive_threshold"])
     ]
     if violated:
-        raise Refusal(10069, f"change to limits violates consumers: {', '.join(violated)}")
+        raise Refusal(ErrorCode.STREAM_UPDATE_FAILED, f"change to limits violates consumers: {', '.join(violated)}")

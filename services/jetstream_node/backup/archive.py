@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 MAGIC: Final = b"NATSARC1"
 END: Final = bytes(5)
@@ -24,8 +24,7 @@ class Varint(NamedTuple):
     end: int
 
 
-@record
-class Entry:
+class Entry(Struct, frozen=True, kw_only=True):
     """An entry. Messages have a sequence; `size` is what the whole entry takes."""
 
     name: str

@@ -21,8 +21,11 @@ from services.jetstream_node.interest_loop import InterestWatches
 from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.subjects import Wanted
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 from services.shared.engine.layers import S2Session
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
 BACKUP_TAG: Final = 3 << 32
@@ -58,7 +61,7 @@ class Backups:
         self._max_payload = max_payload
         self.start = start
         """No other start of a process has it: a backup that one was putting into a stream ends with it."""
-        self._under_way: dict[str, trio.MemorySendChannel[Event]] = {}
+        self._under_way: dict[str, trio.MemorySendChannel[Delivery]] = {}
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Serves for ever."""
@@ -67,9 +70,9 @@ class Backups:
             task_status.started()
             await trio.sleep_forever()
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """A `deliver` event: a piece came, or was acknowledged."""
-        token = event[4].decode(errors="replace").split(".")[4]
+        token = event.subject.decode(errors="replace").split(".")[4]
         waiting = self._under_way.get(token)
         if waiting is not None:
             waiting.send_nowait(event)
@@ -107,7 +110,7 @@ class Backups:
         """Ends when everything has been sent; why not, if something was in the way."""
         token, open_pieces, number = _draw(), 0, 0
         wanted = [(account, f"{_ACKS}.{stream.name}.{token}.>", "", BACKUP_TAG)]
-        sender, acks = trio.open_memory_channel[Event](float("inf"))
+        sender, acks = trio.open_memory_channel[Delivery](float("inf"))
         self._under_way[token] = sender
         self._keeping.subscribe(wanted)
         waiting = bytearray()
@@ -158,7 +161,7 @@ class Backups:
         token = _draw()
         subject = f"{_PIECES}.{name}.{token}"
         wanted = [(account.number, subject, "", BACKUP_TAG)]
-        sender, pieces = trio.open_memory_channel[Event](float("inf"))
+        sender, pieces = trio.open_memory_channel[Delivery](float("inf"))
         self._under_way[token] = sender
         # Whoever is told of the subject finds somebody there.
         self._keeping.subscribe(wanted)
@@ -174,7 +177,7 @@ class Backups:
         return subject
 
     async def _receive(
-        self, wanted: list[Wanted], token: str, pieces: trio.MemoryReceiveChannel[Event],
+        self, wanted: list[Wanted], token: str, pieces: trio.MemoryReceiveChannel[Delivery],
         fill: Callable[[IO[bytes]], Awaitable[bytes]],
     ) -> int:  # fmt: skip
         """Ends when everything has come, or nothing comes any more; how many bytes there were."""
@@ -184,20 +187,20 @@ class Backups:
                 while True:
                     with trio.move_on_after(PATIENCE_S) as patience:
                         event = await pieces.receive()
-                    if patience.cancelled_caught or not event[5]:
+                    if patience.cancelled_caught or not event.reply:
                         return spool.tell()
-                    piece = event[7][event[6] :]
+                    piece = event.payload
                     if not piece:
                         break
                     spool.write(piece)
-                    self._publish(account, event[5], b"", 0, b"")
+                    self._publish(account, event.reply, b"", 0, b"")
                 size = spool.tell()
                 spool.seek(0)
-                self._publish(account, event[5], b"", 0, await fill(spool))
+                self._publish(account, event.reply, b"", 0, await fill(spool))
                 return size
         except OSError as error:
             text = f"-ERR 'restore failed: cannot write a temporary file: {error.strerror}'"
-            self._publish(account, event[5], b"", 0, text.encode())
+            self._publish(account, event.reply, b"", 0, text.encode())
             return 0
         finally:
             del self._under_way[token]
@@ -217,7 +220,7 @@ class Backups:
                 check_batch_size(len(batch.entries), max_payload=self._max_payload)
                 await store(batch.entries)
         except (ValueError, OSError, RecursionError) as error:
-            raise Refusal(10062, f"restore failed: {error}") from None
+            raise Refusal(ErrorCode.RESTORE_FAILED, f"restore failed: {error}") from None
         if backup.last_seq:
             await store(entry("", b"", seq=backup.last_seq))
         return backup.consumers

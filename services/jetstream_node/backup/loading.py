@@ -8,9 +8,10 @@ from typing import Final, NamedTuple
 from services.jetstream_node.accounts import Stream
 from services.jetstream_node.configs import Config
 from services.jetstream_node.keeping import Keeping
-from services.jetstream_node.refusals import UNAVAILABLE, Refusal
+from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.subjects import short_hash
 from services.shared.engine.archives import SequenceRange, Summary, summarize
+from services.shared.wire.jetstream_errors import ErrorCode
 
 HEADROOM_BYTES: Final = 8 << 20
 MESSAGES_MAX: Final = 200_000
@@ -34,24 +35,24 @@ class SourcePosition(NamedTuple):
 def check_batch_size(size: int, *, max_payload: int) -> None:
     """A batch becomes one Raft entry, and an oversized one would close the route that all accounts share. Raises Refusal."""
     if size > max_payload + HEADROOM_BYTES:
-        raise Refusal(10003, f"a message or consumer state of about {size} bytes is too large; raise max_payload")
+        raise Refusal(ErrorCode.BAD_REQUEST, f"a message or consumer state of about {size} bytes is too large; raise max_payload")
 
 
 async def load_batch(keeping: Keeping, stream: Stream, entries: bytes, remove: Sequence[SequenceRange] = ()) -> Loaded:
     """Runs on the stream's leader and returns after the commit. A repeated batch changes nothing. Raises Refusal."""
     summary = summarize(entries)
     if summary.end < len(entries):
-        raise Refusal(10003, "the batch has an incomplete message")
+        raise Refusal(ErrorCode.BAD_REQUEST, "the batch has an incomplete message")
     if summary.messages > MESSAGES_MAX:
-        raise Refusal(10003, f"a batch has at most {MESSAGES_MAX} messages")
+        raise Refusal(ErrorCode.BAD_REQUEST, f"a batch has at most {MESSAGES_MAX} messages")
     if summary.invalid_seq:
-        raise Refusal(10003, f"message {summary.invalid_seq} has an invalid subject or sequence")
+        raise Refusal(ErrorCode.BAD_REQUEST, f"message {summary.invalid_seq} has an invalid subject or sequence")
     if entries:
         await keeping.restore(stream.group, entries)
     sources = [position._asdict() for position in source_positions(stream.config, summary)]
     loaded = Loaded(**await keeping.order(stream.group, {"end_batch": {"remove": remove, "sources": sources}}))
     if loaded.last_seq < summary.last_seq:
-        raise Refusal(UNAVAILABLE, "the stream's leader changed before the batch was committed")
+        raise Refusal(ErrorCode.UNAVAILABLE, "the stream's leader changed before the batch was committed")
     return loaded
 
 

@@ -21,6 +21,7 @@ from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.streams import COPY, GROUP_BITS
+from services.shared.wire.jetstream_errors import ErrorCode
 
 ANSWER_S: Final = 30.0
 FIRST_ANSWER_S: Final = 1.0
@@ -32,7 +33,7 @@ SILENT_NS: Final = 10_000_000_000
 RETRY_FIRST_S: Final = 10.0
 RETRY_LONGEST_S: Final = 120.0
 _JITTER: Final = (0.9, 1.1)
-_UNKNOWN: Final = (10025, 10185)
+_UNKNOWN: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
 """How servers refuse a consumer for copies that do not know them yet."""
 
 
@@ -167,6 +168,6 @@ class Copying:
             )  # fmt: skip
             patience_s *= 2
         if not answers:
-            raise Refusal(10008, "no answer from the origin", code=503)
+            raise Refusal(ErrorCode.UNAVAILABLE, "no answer from the origin")
         if error := json.loads(answers[0]).get("error"):
             raise Refusal(error.get("err_code", 0), error.get("description", ""), code=error.get("code", 500))

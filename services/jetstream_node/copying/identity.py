@@ -13,12 +13,12 @@ from services.jetstream_node.accounts import Stream
 from services.jetstream_node.configs import Config
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.subjects import short_hash
+from services.shared.wire.jetstream_errors import ErrorCode
 
 UNKNOWN: Final = "unknown"
 """No stream has it."""
 _HEADER: Final = "Nats-Stream-Identity"
 _KNOWN: Final = re.compile(rb"(?im)^nats-stream-identity: *([^\r\n]*?) *\r?$")
-_OTHER: Final = 10225
 
 
 def identity(stream: Stream) -> str:
@@ -30,7 +30,7 @@ def check_identity(stream: Stream, config: Config, headers: bytes) -> None:
     """Raises Refusal where the copy that wants this consumer knows another stream."""
     known = _KNOWN.search(headers) if config["direct"] or config["sourcing"] else None
     if known is not None and known[1] and known[1].decode(errors="replace") != identity(stream):
-        raise Refusal(_OTHER, f"consumer's stream identity does not match: {identity(stream)}")
+        raise Refusal(ErrorCode.STREAM_IDENTITY_MISMATCH, f"consumer's stream identity does not match: {identity(stream)}")
 
 
 def asked_identity(known: str) -> bytes:
@@ -45,4 +45,4 @@ def told_identity(stream: Stream) -> bytes:
 
 def learnt_identity(refusal: Refusal) -> str:
     """What a refusal says of the stream that is there now; empty where it is about something else."""
-    return refusal.description.rpartition(" ")[2] if refusal.err_code == _OTHER else ""
+    return refusal.description.rpartition(" ")[2] if refusal.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH else ""

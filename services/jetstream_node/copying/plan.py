@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.accounts import Stream
 from services.jetstream_node.configs import Config
 from services.jetstream_node.copying.identity import asked_identity
 from services.jetstream_node.subjects import API, short_hash
-from services.shared.records.record import record
 from services.shared.wire.json_text import compact
 
 SECOND_NS: Final = 1_000_000_000
@@ -16,8 +17,7 @@ ACK_WAIT_NS: Final = 22 * 3600 * SECOND_NS
 INACTIVE_NS: Final = 10 * SECOND_NS
 
 
-@record
-class Order:
+class Order(Struct, frozen=True, kw_only=True):
     """A hidden consumer to be made: where, how, and where its messages come."""
 
     subject: str

@@ -4,34 +4,35 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.configs import Config, is_name
 from services.jetstream_node.refusals import Refusal, invalid_stream, not_built
 from services.jetstream_node.subjects import API
-from services.shared.records.record import record
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_fault
+from services.shared.wire.jetstream_errors import ErrorCode
 
 
-@record
-class _Errors:
+class _Errors(Struct, frozen=True, kw_only=True):
     """Mirrors and sources are refused for the same reasons under different numbers."""
 
-    name: int
-    filter_and_transforms: int
-    filter: int
-    overlap: int
-    destination: int
+    name: ErrorCode
+    filter_and_transforms: ErrorCode
+    filter: ErrorCode
+    overlap: ErrorCode
+    destination: ErrorCode
 
 
-_MIRROR: Final = _Errors(name=10142, filter_and_transforms=10150, filter=10151, overlap=10152, destination=10154)
-_SOURCE: Final = _Errors(name=10141, filter_and_transforms=10144, filter=10145, overlap=10147, destination=10146)
+_MIRROR: Final = _Errors(name=ErrorCode.MIRROR_NAME_INVALID, filter_and_transforms=ErrorCode.MIRROR_FILTER_AND_TRANSFORMS, filter=ErrorCode.MIRROR_FILTER_INVALID, overlap=ErrorCode.MIRROR_FILTERS_OVERLAP, destination=ErrorCode.MIRROR_DESTINATION_INVALID)
+_SOURCE: Final = _Errors(name=ErrorCode.SOURCE_NAME_INVALID, filter_and_transforms=ErrorCode.SOURCE_FILTER_AND_TRANSFORMS, filter=ErrorCode.SOURCE_FILTER_INVALID, overlap=ErrorCode.SOURCE_FILTERS_OVERLAP, destination=ErrorCode.SOURCE_DESTINATION_INVALID)
 _NOT_IN_MIRRORS: Final = (
-    ("subjects", 10034),
-    ("sources", 10031),
-    ("first_seq", 10143),
-    ("allow_msg_counter", 10173),
-    ("allow_atomic", 10198),
-    ("allow_batched", 10209),
+    ("subjects", ErrorCode.MIRROR_WITH_SUBJECTS),
+    ("sources", ErrorCode.MIRROR_WITH_SOURCES),
+    ("first_seq", ErrorCode.MIRROR_WITH_FIRST_SEQ),
+    ("allow_msg_counter", ErrorCode.MIRROR_WITH_COUNTERS),
+    ("allow_atomic", ErrorCode.MIRROR_WITH_ATOMIC),
+    ("allow_batched", ErrorCode.MIRROR_WITH_BATCH),
 )
 
 
@@ -52,7 +53,7 @@ def check_copies(config: Config) -> None:
         _check(source, config, _SOURCE)
         what = {member: value for member, value in source.items() if not member.startswith("opt_start")}
         if what in seen:
-            raise Refusal(10140)
+            raise Refusal(ErrorCode.SOURCE_DUPLICATE)
         seen.append(what)
 
 
@@ -92,15 +93,15 @@ def _about(errors: _Errors, text: str) -> str:
 def _check_external(external: dict[str, str], config: Config) -> None:
     api, deliver = external.get("api", ""), external.get("deliver", "")
     if api and overlap(f"{api}.>", f"{API}>"):
-        raise Refusal(10021, f"stream external api prefix {api} must not overlap with {API}>")
+        raise Refusal(ErrorCode.EXTERNAL_API_OVERLAP, f"stream external api prefix {api} must not overlap with {API}>")
     if deliver and has_wildcard(deliver):
-        raise Refusal(10024, f"stream external delivery prefix {deliver} must not contain wildcards")
+        raise Refusal(ErrorCode.EXTERNAL_DELIVER_WILDCARDS, f"stream external delivery prefix {deliver} must not contain wildcards")
     taken = next((subject for subject in config["subjects"] if deliver and overlap(f"{deliver}.>", subject)), None)
     if taken is not None:
-        raise Refusal(10022, f"stream external delivery prefix {deliver} overlaps with stream subject {taken}")
+        raise Refusal(ErrorCode.EXTERNAL_DELIVER_OVERLAP, f"stream external delivery prefix {deliver} overlaps with stream subject {taken}")
 
 
 def check_update(old: Config, new: Config) -> None:
     """A mirror stays what it is, or becomes a stream of its own."""
     if new["mirror"] is not None and new["mirror"] != old["mirror"]:
-        raise Refusal(10055)
+        raise Refusal(ErrorCode.MIRROR_NOT_UPDATABLE)

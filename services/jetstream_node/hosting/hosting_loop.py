@@ -15,11 +15,12 @@ from services.jetstream_node.keeping import Keeping
 from services.jetstream_node.leaders_loop import HAND_OVER_S, Leaders
 from services.jetstream_node.lifecycle import Lifecycle
 from services.jetstream_node.meta.machine import Change, MetaMachine, StreamRow
-from services.jetstream_node.refusals import UNUSABLE, Refusal
+from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.signals_loop import Signals
 from services.jetstream_node.streams.staging import engine_config
 from services.shared.engine.operations import Assign, Quarantine, epoch
 from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
 
 RETRY_S: Final = 0.25
 """Before something is tried again that was refused, because the leader has just changed."""
@@ -176,7 +177,7 @@ class Hosting:
         """Waits until this node serves a stream that it leads, as the list says now. Raises Refusal if it never does."""
         row = self._machine.by_group.get(group)
         if row is None:
-            raise Refusal(10059)
+            raise Refusal(ErrorCode.STREAM_NOT_FOUND)
         here = self._at(group)
 
         def serves() -> bool:
@@ -187,9 +188,9 @@ class Hosting:
 
         await self._signals.until(group, is_settled, within_s=within_s)
         if here.broken:
-            raise Refusal(UNUSABLE, here.broken)
+            raise Refusal(ErrorCode.STREAM_CREATE_FAILED, here.broken)
         if not serves():
-            raise Refusal(10008)
+            raise Refusal(ErrorCode.UNAVAILABLE)
 
     def _next_step(self, group: int, here: Here) -> Step | None:
         return next_step(self._machine.by_group.get(group), here, me=self._leaders.me, is_suspended=self._is_suspended)

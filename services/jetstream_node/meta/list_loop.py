@@ -16,6 +16,7 @@ from services.jetstream_node.streams_loop import StreamKeeping
 from services.shared.engine.operations import SetRemoved
 from services.shared.runtime.durable_file import DamagedFileError, read_durable, set_aside, sync_folder, write_durably
 from services.shared.telemetry.release import STORE_FORMAT_MAX
+from services.shared.wire.jetstream_errors import ErrorCode
 
 ENTRIES_MAX: Final = 256
 """Entries after which the list is written down."""
@@ -143,4 +144,4 @@ class StreamList:
     async def reached(self, index: int, *, within_s: float) -> None:
         """Ends when this node has followed all entries up to this one. Raises Refusal when that takes too long."""
         if not await self._signals.until(_ANY, lambda: self.machine.applied >= index, within_s=within_s):
-            raise Refusal(10008)
+            raise Refusal(ErrorCode.UNAVAILABLE)

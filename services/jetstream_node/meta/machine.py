@@ -23,7 +23,8 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
-from services.shared.records.record import fields, record, replace
+from msgspec import Struct
+from msgspec.structs import replace
 
 FIRST_GROUP: Final = 1
 VERSION: Final = 1
@@ -32,8 +33,7 @@ ALONE: Final = 1
 """The number of a node that has been there before nodes had numbers."""
 
 
-@record
-class Origin:
+class Origin(Struct, frozen=True, kw_only=True):
     """What a stream was before it began to move, and when that was."""
 
     peers: tuple[int, ...]
@@ -41,8 +41,7 @@ class Origin:
     begun: str = ""
 
 
-@record
-class StreamRow:
+class StreamRow(Struct, frozen=True, kw_only=True):
     """A stream as the entries have it.
 
     `peers` are to have it. `birth` is who belonged to its group when it was made, number and life, and empty once it has
@@ -68,8 +67,7 @@ class StreamRow:
         return (*self.peers, *(number for number in self.former if number not in self.peers))
 
 
-@record
-class NodeRow:
+class NodeRow(Struct, frozen=True, kw_only=True):
     """A node that belongs to the group of all nodes."""
 
     number: int
@@ -81,8 +79,7 @@ class NodeRow:
     file_bytes: int
 
 
-@record(kw_only=False)
-class Change:
+class Change(Struct, frozen=True):
     """What an entry did to a stream."""
 
     before: StreamRow | None
@@ -242,7 +239,7 @@ class MetaMachine:
 
 
 def _members(row: StreamRow | NodeRow | Origin) -> dict[str, Any]:
-    members = {each.name: getattr(row, each.name) for each in fields(row)}
+    members = {field_name: getattr(row, field_name) for field_name in row.__struct_fields__}
     if members.get("origin") is not None:
         members["origin"] = _members(members["origin"])
     return members

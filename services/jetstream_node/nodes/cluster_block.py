@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.meta.machine import StreamRow
 from services.jetstream_node.nodes.roster import peer_id
 from services.jetstream_node.subjects import short_hash
-from services.shared.records.record import record
 from services.shared.wire.times import ZERO_TIME, rfc3339
 
 _LETTERS: Final = {"file": "F", "memory": "M"}
 
 
-@record
-class Surroundings:
+class Surroundings(Struct, frozen=True, kw_only=True):
     """What all blocks have in common. `name_of` names a node by its number."""
 
     cluster: str

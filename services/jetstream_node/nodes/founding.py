@@ -13,34 +13,31 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypeAlias
 
-from services.shared.records.record import record, replace
+from msgspec import Struct
+from msgspec.structs import replace
 
 
-@record
-class Promise:
+class Promise(Struct, frozen=True, kw_only=True):
     """What a node holds to over restarts: whom it follows, 0 for nobody yet, and whether it has heard of a group."""
 
     follows: int = 0
     heard: bool = False
 
 
-@record(kw_only=False)
-class Word:
+class Word(Struct, frozen=True):
     """What another node said last: whom it follows, and whether it belongs to the group."""
 
     follows: int
     knows: bool
 
 
-@record
-class Join:
+class Join(Struct, frozen=True, kw_only=True):
     """There is a group: these nodes have it."""
 
     nodes: tuple[int, ...]
 
 
-@record
-class Found:
+class Found(Struct, frozen=True, kw_only=True):
     """This node makes the group."""
 
 

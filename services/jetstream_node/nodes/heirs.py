@@ -9,6 +9,7 @@ from services.jetstream_node.decoding import Struct
 from services.jetstream_node.nodes.hello import Hello
 from services.jetstream_node.refusals import Refusal
 from services.jetstream_node.streams.config import PLACEMENT
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 
 STEP_DOWN: Final = Struct("JSApiLeaderStepdownRequest", {"placement": PLACEMENT})
@@ -20,9 +21,9 @@ def heir(placement: Mapping[str, Any], members: Sequence[Hello], *, leader: int)
     if preferred:
         named = next((hello for hello in members if hello.name == preferred), None)
         if named is None:
-            raise Refusal(10005, f"preferred server {quote(preferred)} not known")
+            raise Refusal(ErrorCode.NO_SUITABLE_PEERS, f"preferred server {quote(preferred)} not known")
         if named.number == leader:
-            raise Refusal(10005, f"preferred server {quote(preferred)} is already leader")
+            raise Refusal(ErrorCode.NO_SUITABLE_PEERS, f"preferred server {quote(preferred)} is already leader")
         return named.number
     wanted = {tag.lower() for tag in placement.get("tags", ())}
     able = [
@@ -33,5 +34,5 @@ def heir(placement: Mapping[str, Any], members: Sequence[Hello], *, leader: int)
         and wanted <= {tag.lower() for tag in hello.tags}
     ]
     if not able:
-        raise Refusal(10005, "no replacement peer connected")
+        raise Refusal(ErrorCode.NO_SUITABLE_PEERS, "no replacement peer connected")
     return able[0].number if wanted else 0

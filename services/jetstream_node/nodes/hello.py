@@ -6,15 +6,15 @@ import hashlib
 import json
 from typing import Any, Final
 
-from services.shared.records.record import fields, record
+from msgspec import Struct
+
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from services.shared.wire.json_text import compact
 
 _NUMBER_BYTES: Final = 4
 
 
-@record
-class Hello:
+class Hello(Struct, frozen=True, kw_only=True):
     """One node. `life` changes when its log was lost or damaged, `start` with each start of its process.
 
     `follows` is whom it promised to follow in founding, `knows` whether it belongs to the group of all nodes, and `leader`
@@ -50,7 +50,7 @@ class Hello:
         return compact({name: getattr(self, name) for name in _MEMBERS})
 
 
-_MEMBERS: Final = tuple(each.name for each in fields(Hello))
+_MEMBERS: Final = Hello.__struct_fields__
 _TYPES: Final[dict[str, type]] = {
     "name": str, "server_id": str, "cluster": str, "domain": str, "tags": list, "knows": bool, "leaves": bool,
     "has_data": bool,

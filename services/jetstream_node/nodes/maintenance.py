@@ -13,8 +13,9 @@ from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.meta.machine import MetaMachine
 from services.jetstream_node.nodes.balance import balanced_leaders
 from services.jetstream_node.nodes.nodes_loop import Nodes
-from services.jetstream_node.refusals import UNAVAILABLE, Refusal
+from services.jetstream_node.refusals import Refusal
 from services.shared.engine.streams import META
+from services.shared.wire.jetstream_errors import ErrorCode
 
 TRANSFERS_AT_ONCE: Final = 64
 TRANSFER_TIMEOUT_S: Final = 1.5
@@ -62,15 +63,15 @@ class Maintenance:
                     self._hosting.hand_over(group, targets[group])
                 await self._hosting.handed_over(batch, within_s=TRANSFER_TIMEOUT_S)
         if left := len(remaining()):
-            raise Refusal(UNAVAILABLE, f"no follower took over {left} of {count} groups; see /why/quorum")
+            raise Refusal(ErrorCode.UNAVAILABLE, f"no follower took over {left} of {count} groups; see /why/quorum")
         return f"moved {count} leader(s)"
 
     async def _finalize(self) -> str:
         present = {hello.number: hello.store_format_max for hello in self._nodes.present()}
         if missing := sorted(node.name for node in self._machine.nodes.values() if node.number not in present):
-            raise Refusal(UNAVAILABLE, f"cannot finalize while nodes are unreachable: {', '.join(missing)}")
+            raise Refusal(ErrorCode.UNAVAILABLE, f"cannot finalize while nodes are unreachable: {', '.join(missing)}")
         if len(set(present.values())) > 1:
-            raise Refusal(UNAVAILABLE, "cannot finalize: the nodes support different formats; finish the upgrade first")
+            raise Refusal(ErrorCode.UNAVAILABLE, "cannot finalize: the nodes support different formats; finish the upgrade first")
         newest = min(present.values())
         if newest <= self._machine.store_format:
             return f"the cluster already uses format {newest}, the newest of this release"

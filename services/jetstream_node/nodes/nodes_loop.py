@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.leaders_loop import Leaders
 from services.jetstream_node.meta.list_loop import StreamList
@@ -20,10 +21,11 @@ from services.jetstream_node.nodes.hello import Hello, read_hello
 from services.jetstream_node.nodes.node_file import NodeFile
 from services.jetstream_node.nodes.roster import NODES_MAX, Roster
 from services.jetstream_node.refusals import Refusal
-from services.shared.engine.forwarding import Event
+from services.shared.engine.events import (
+    Delivery,
+)
 from services.shared.engine.operations import Rescue, SetMetaId
 from services.shared.engine.streams import META, StreamThread
-from services.shared.records.record import replace
 from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
@@ -104,9 +106,9 @@ class Nodes:
                 await self._news.wait()
             self._news = trio.Event()
 
-    def take(self, event: Event) -> None:
+    def take(self, event: Delivery) -> None:
         """A node said hello: a `deliver` event."""
-        hello = read_hello(event[7][event[6] :])
+        hello = read_hello(event.payload)
         if hello is None:
             return
         if hello.protocol != CLUSTER_PROTOCOL:

@@ -8,14 +8,15 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.refusals import Refusal
-from services.shared.records.record import record
+from services.shared.wire.jetstream_errors import ErrorCode
 
 NOT_FOR_STREAMS: Final = "!jetstream"
 
 
-@record
-class Candidate:
+class Candidate(Struct, frozen=True, kw_only=True):
     """A node that might get a stream. The bytes are what no other stream has been promised."""
 
     number: int
@@ -73,7 +74,7 @@ def place(
         seen_tags |= own
         chosen.append(each)
     if len(chosen) < wanted:
-        raise Refusal(10005, ", ".join(("no suitable peers for placement", *reasons.texts())))
+        raise Refusal(ErrorCode.NO_SUITABLE_PEERS, ", ".join(("no suitable peers for placement", *reasons.texts())))
     return tuple(each.number for each in chosen)
 
 

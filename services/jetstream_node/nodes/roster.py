@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.jetstream_node.nodes.hello import Hello
 from services.jetstream_node.subjects import short_hash
-from services.shared.records.record import replace
 
 SILENT_NS: Final = 5_000_000_000
 """Who said nothing for so long is away."""

@@ -21,6 +21,7 @@ from services.jetstream_node.subjects import SUBJECT_BYTES_MAX, is_too_long
 from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_fault, local_pattern
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.times import duration_text
 
@@ -46,7 +47,7 @@ def completed(config: Config, *, limits: JetStreamLimits, pedantic: bool = False
     _check_replicas(config, alone=alone)
     for name in _WITHOUT_LIMIT:
         if config[name] < -1 and pedantic:
-            raise Refusal(10157, f"pedantic mode: {name} must be set to -1")
+            raise Refusal(ErrorCode.PEDANTIC, f"pedantic mode: {name} must be set to -1")
         config[name] = config[name] if config[name] > 0 else -1
     if not config["subjects"] and config["mirror"] is None and not config["sources"]:
         config["subjects"] = [config["name"]]
@@ -90,12 +91,12 @@ def _check_texts(config: Config) -> None:
 
 def _check_replicas(config: Config, *, alone: bool) -> None:
     if config["num_replicas"] < 0:
-        raise Refusal(10133)
+        raise Refusal(ErrorCode.REPLICAS_NEGATIVE)
     config["num_replicas"] = config["num_replicas"] or 1
     if config["num_replicas"] > REPLICAS_MAX:
         raise invalid_stream(f"maximum replicas is {REPLICAS_MAX}")
     if config["num_replicas"] > 1 and alone:
-        raise Refusal(10074)
+        raise Refusal(ErrorCode.REPLICAS_NEED_CLUSTER)
 
 
 def _check_times(config: Config, limits: JetStreamLimits) -> None:
@@ -169,10 +170,10 @@ def _check_transforms(config: Config) -> None:
     if transform is not None:
         source, destination = transform.get("src", ""), transform.get("dest", "")
         if source and not is_valid_subject(source):
-            raise Refusal(10155, f"stream transform source: invalid subject {source}")
+            raise Refusal(ErrorCode.TRANSFORM_SOURCE_INVALID, f"stream transform source: invalid subject {source}")
         fault = destination and find_transform_fault(source=source or ">", destination=destination)
         if fault:
-            raise Refusal(10156, f"stream transform: {fault}")
+            raise Refusal(ErrorCode.TRANSFORM_DESTINATION_INVALID, f"stream transform: {fault}")
         config["subject_transform"] = {"src": source, "dest": destination}
     if republish is not None:
         source, destination = republish.get("src") or ">", republish.get("dest", "")
@@ -198,7 +199,7 @@ def refuse_overlap(config: Config, others: Iterable[Config]) -> None:
     """No subject belongs to two streams of an account."""
     for other in others:
         if any(overlap(own, taken) for own in config["subjects"] for taken in other["subjects"]):
-            raise Refusal(10065)
+            raise Refusal(ErrorCode.SUBJECTS_OVERLAP)
 
 
 _KEPT: Final = (

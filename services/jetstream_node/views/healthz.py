@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
+from msgspec import Struct, field
+
 from services.jetstream_node.accounts import Account
-from services.shared.records.record import field, record
 
 MEMBERS: Final = {
     "js-enabled": "bool", "js-enabled-only": "bool", "js-server-only": "bool", "js-meta-only": "bool",
@@ -16,8 +17,7 @@ MEMBERS: Final = {
 _LIVENESS: Final = ("js-enabled", "js-enabled-only")
 
 
-@record
-class NodeHealth:
+class NodeHealth(Struct, frozen=True, kw_only=True):
     """What is wrong with the disk, with the meta group, and with each assigned stream, by group. Empty where nothing is."""
 
     is_lame_duck: bool = False
@@ -26,8 +26,7 @@ class NodeHealth:
     streams: Mapping[int, str] = field(default_factory=dict)
 
 
-@record(kw_only=False)
-class _Fault:
+class _Fault(Struct, frozen=True):
     """`about` names the account, the stream and the consumer that were looked for."""
 
     code: int

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.accounts import Account, Consumer, Stream
 from services.jetstream_node.api.request import consumer_info
 from services.jetstream_node.configs import API_LEVEL
 from services.jetstream_node.consumers.config import consumer_config, shown_consumer
 from services.jetstream_node.streams.config import shown_stream
 from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.records.record import record
 from services.shared.wire.times import rfc3339
 
 MEMBERS: Final = {
@@ -26,8 +27,7 @@ USUAL_INTERVAL_NS: Final = 120_000_000_000
 UNLIMITED: Final = (1 << 64) - 1
 
 
-@record
-class Standing:
+class Standing(Struct, frozen=True, kw_only=True):
     """What does not change while the role runs. `store_dir` is where everything is."""
 
     server_id: str
@@ -38,8 +38,7 @@ class Standing:
     file_bytes: int
 
 
-@record
-class Figures:
+class Figures(Struct, frozen=True, kw_only=True):
     """What the streams of this node say of themselves, by group.
 
     `streams` are their `info`, `consumers` what is said of these where they are wanted, `clusters` who has a stream,

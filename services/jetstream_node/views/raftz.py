@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.jetstream_node.nodes.cluster_block import Surroundings
 from services.jetstream_node.nodes.roster import peer_id
-from services.shared.records.record import record
 from services.shared.wire.times import duration_text, rfc3339
 
 MEMBERS: Final = {"account": "string", "group": "string"}
@@ -15,8 +16,7 @@ MEMBERS: Final = {"account": "string", "group": "string"}
 META_NAME: Final = "_meta_"
 
 
-@record
-class Group:
+class Group(Struct, frozen=True, kw_only=True):
     """A group, as tools name it, how it looks from here (`StreamThread.group_view`), and since when it has its leader."""
 
     account: str

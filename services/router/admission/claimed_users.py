@@ -10,6 +10,8 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.router.admission.directory import Account, ConnectionType, Directory, User, UserKind
 from services.router.admission.user_template import expand
 from services.shared.config.options.accounts import AccountClaims
@@ -17,7 +19,7 @@ from services.shared.identity.claims import Claims, member, read_claims
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.user_rights import UserRights, has_rights, read_rights
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 
 SECOND_NS: Final = 1_000_000_000
@@ -60,14 +62,13 @@ class Disowned(Unproven):
     """The account does not know who signed it, or says something else now of that key."""
 
 
-@record
-class Credentials:
+class Credentials(Struct, frozen=True, kw_only=True):
     """What a JWT says of a connection beyond what users of a file have. `issuer` is the key that signed it.
 
     `ends_ns` is the wall-clock time at which the connection ends with `end_text`; None is never.
     """
 
-    jwt: str = field(repr=False)
+    jwt: str
     issuer: str
     name: str = ""
     tags: tuple[str, ...] = ()
@@ -76,6 +77,8 @@ class Credentials:
     max_subscriptions: int
     ends_ns: int | None = None
     end_text: str = ""
+
+    __repr__ = repr_without("jwt")
 
 
 def claimed_user(jwt: str, *, directory: Directory, address: str, now_ns: int) -> User:

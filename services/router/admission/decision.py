@@ -9,6 +9,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.directory import (
     Account,
     ConnectionType,
@@ -36,7 +39,6 @@ from services.shared.identity.distinguished_names import DistinguishedName, same
 from services.shared.identity.nkeys import decode_signature, verify
 from services.shared.identity.passwords import is_bcrypt, matches_plain
 from services.shared.member.accounts import GLOBAL_ACCOUNT
-from services.shared.records.record import record, replace
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -50,8 +52,7 @@ PROXY_NEEDED: Final = "proxy connection required"
 _PROTOCOLS: Final = (0, 1)
 
 
-@record
-class ConnectionFacts:
+class ConnectionFacts(Struct, frozen=True, kw_only=True):
     """What is known of a connection besides what it says.
 
     `nonce` is the challenge of its INFO, empty when there was none. `remote_ip` is the address after a PROXY header.

@@ -10,6 +10,9 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, assert_never
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.connect_trace import redacted
 from services.router.admission.decision import decide_admission, decide_without_connect, refuse_for_room
 from services.router.admission.directory import Directory, Listener
@@ -45,7 +48,6 @@ from services.shared.engine.handover import Arrival, Door, Handover, OpenRule
 from services.shared.engine.rules import Mappings, Permit
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.engine_limits import payload_limit, subscription_limit
-from services.shared.records.record import record, replace
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
@@ -56,8 +58,7 @@ CheckLater = Callable[[Undecided, Callable[[Verdict], None]], None]
 """Does what a verdict still needs somewhere else, and calls back with what follows from it."""
 
 
-@record
-class Rules:
+class Rules(Struct, frozen=True, kw_only=True):
     """Everything that admission goes by; one immutable value per configuration."""
 
     directory: Directory

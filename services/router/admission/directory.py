@@ -12,13 +12,16 @@ from enum import Enum
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.errors import DirectoryError
 from services.shared.identity.distinguished_names import DistinguishedName, parse_name
 from services.shared.identity.errors import NameSyntaxError
 from services.shared.identity.passwords import is_bcrypt
 from services.shared.identity.permissions import UNLIMITED, Permissions
 from services.shared.member.accounts import GLOBAL_ACCOUNT, system_account
-from services.shared.records.record import field, record, replace
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
@@ -69,8 +72,7 @@ class UserKind(Enum):
     JWT = "jwt"
 
 
-@record
-class Account:
+class Account(Struct, frozen=True, kw_only=True):
     """An account that connections can be bound to. Limits are -1 where there is none.
 
     `claims` is what its JWT says of its users, where it has one.
@@ -90,8 +92,7 @@ class Account:
         return self.claims.name if self.claims is not None and self.claims.name else self.name
 
 
-@record
-class User:
+class User(Struct, frozen=True, kw_only=True):
     """Somebody who may connect. `name` is the user name, the public nkey, or empty for a token.
 
     `secret` is the password or token as configured: plain or bcrypt. An empty `connection_types` allows all of them.
@@ -101,7 +102,7 @@ class User:
 
     kind: UserKind
     name: str
-    secret: str = field(default="", repr=False)
+    secret: str = ""
     account: str = GLOBAL_ACCOUNT
     permissions: Permissions | None = None
     connection_types: frozenset[ConnectionType] = frozenset()
@@ -109,13 +110,14 @@ class User:
     certificate_only: bool = False
     credentials: Credentials | None = None
 
+    __repr__ = repr_without("secret")
+
     def allows(self, connection_type: ConnectionType) -> bool:
         """True when this user may connect that way."""
         return not self.connection_types or connection_type in self.connection_types
 
 
-@record
-class ListenerPolicy:
+class ListenerPolicy(Struct, frozen=True, kw_only=True):
     """What one listener asks of those who connect.
 
     `auth_advertised` is `auth_required` of the first INFO, which a no_auth_user hides. `single` is the user or token
@@ -131,8 +133,7 @@ class ListenerPolicy:
     proxy_required: bool = False
 
 
-@record
-class Directory:
+class Directory(Struct, frozen=True, kw_only=True):
     """Accounts, users and listeners of one configuration.
 
     `users` are found by name and `nkeys` by public key; `names` are the users whose name is a distinguished name, kept

@@ -10,15 +10,17 @@ from __future__ import annotations
 import json
 from typing import Any, Final, NoReturn
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.errors import MalformedHello
-from services.shared.records.record import field, record, replace
+from services.shared.telemetry.redaction import repr_without
 
 _INT_MIN: Final = -(1 << 63)
 _INT_MAX: Final = (1 << 63) - 1
 
 
-@record
-class Hello:
+class Hello(Struct, frozen=True, kw_only=True):
     """Everything a CONNECT may say. The defaults are those of a client that never sent one.
 
     Secrets and signatures stay out of `repr`.
@@ -35,14 +37,16 @@ class Hello:
     lang: str = ""
     version: str = ""
     user: str = ""
-    password: str = field(default="", repr=False)
-    auth_token: str = field(default="", repr=False)
-    jwt: str = field(default="", repr=False)
-    sig: str = field(default="", repr=False)
+    password: str = ""
+    auth_token: str = ""
+    jwt: str = ""
+    sig: str = ""
     nkey: str = ""
-    proxy_sig: str = field(default="", repr=False)
+    proxy_sig: str = ""
     account: str = ""
     new_account: bool = False
+
+    __repr__ = repr_without("password", "auth_token", "jwt", "sig", "proxy_sig")
 
 
 SILENT: Final = Hello()

@@ -10,7 +10,8 @@ import json
 from collections.abc import Callable
 from typing import Final
 
-from services.shared.records.record import record, replace
+from msgspec import Struct
+from msgspec.structs import replace
 
 CLIENT_PROTOCOL: Final = 1
 _ENDING: Final = b"} \r\n"
@@ -18,8 +19,7 @@ _UNSAFE: Final = {"<": "\\u003c", ">": "\\u003e", "&": "\\u0026", "\u2028": "\\u
 _UNSAFE_TABLE: Final = str.maketrans(_UNSAFE)
 
 
-@record
-class ServerInfo:
+class ServerInfo(Struct, frozen=True, kw_only=True):
     """What INFO says about the server, the same for every connection of one listener.
 
     `auth_advertised` is `auth_required` of the first INFO of a connection and `auth_required` that of all later ones;

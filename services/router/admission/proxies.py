@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec import Struct
+
 from services.shared.identity.nkeys import decode_raw_url, verify
-from services.shared.records.record import record
 
 
-@record
-class Untrusted:
+class Untrusted(Struct, frozen=True, kw_only=True):
     """A signature that no trusted proxy has made; `debug_texts` are for the log."""
 
     debug_texts: tuple[str, ...]

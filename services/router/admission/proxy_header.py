@@ -10,7 +10,7 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final, NamedTuple
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 LINE_BYTES_MAX: Final = 107
 """A line of version 1 with its line end."""
@@ -40,16 +40,14 @@ class Source(NamedTuple):
     port: int
 
 
-@record
-class Unwrapped:
+class Unwrapped(Struct, frozen=True, kw_only=True):
     """What the connection turned out to be. Without a `source` it speaks for itself; `rest` follows the header."""
 
     source: Source | None
     rest: bytes
 
 
-@record
-class Incomplete:
+class Incomplete(Struct, frozen=True, kw_only=True):
     """More has to come; `lacking` names the part that is under way, the way the log does."""
 
     lacking: str

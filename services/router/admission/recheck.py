@@ -18,29 +18,28 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.decision import PROXY_NEEDED, effective_limits
 from services.router.admission.directory import Directory, ListenerPolicy, User, UserKind
 from services.router.admission.verdict import Admitted, Identity
 from services.shared.member.accounts import GLOBAL_ACCOUNT
-from services.shared.records.record import record, replace
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 
-@record
-class Keep:
+class Keep(Struct, frozen=True, kw_only=True):
     """Nothing changes for the connection."""
 
 
-@record
-class ReplacePermissions:
+class ReplacePermissions(Struct, frozen=True, kw_only=True):
     """The connection stays, with the permissions and limits of `admitted` from now on."""
 
     admitted: Admitted
 
 
-@record
-class Close:
+class Close(Struct, frozen=True, kw_only=True):
     """The connection is closed; `err_text` of None says nothing to the peer, an empty text nothing to the log."""
 
     err_text: str | None

@@ -10,12 +10,13 @@ from collections.abc import Callable
 from typing import Final, TypeAlias, assert_never
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.admission.proxy_header import Source
 from services.router.admission.proxy_header_loop import unwrap
 from services.router.admission.tls_mode import Progress, Step, TlsMode, next_step
 from services.router.admission.tls_rate import HandshakeRate
-from services.shared.records.record import record, replace
 from services.shared.runtime.tls import (
     READ_BYTES,
     ByteStream,
@@ -32,8 +33,7 @@ from services.shared.wire.close_reasons import CloseReason
 TIMEOUT_TEXT: Final = "TLS handshake timeout"
 
 
-@record
-class TlsEntrance:
+class TlsEntrance(Struct, frozen=True, kw_only=True):
     """What all connections of a listener share. `rate` is None without `connection_rate_limit`."""
 
     server: TlsServer
@@ -42,8 +42,7 @@ class TlsEntrance:
     rate: HandshakeRate | None = None
 
 
-@record
-class Secured:
+class Secured(Struct, frozen=True, kw_only=True):
     """The handshake is done. `greeted`: INFO went out in clear before it; otherwise it is still owed, inside TLS.
 
     `source` is whom a PROXY header named.
@@ -54,16 +53,14 @@ class Secured:
     source: Source | None = None
 
 
-@record
-class InClear:
+class InClear(Struct, frozen=True, kw_only=True):
     """The client goes on without TLS; INFO was sent, and `received` came after it. `source` as with `Secured`."""
 
     received: bytes
     source: Source | None = None
 
 
-@record
-class TurnedAway:
+class TurnedAway(Struct, frozen=True, kw_only=True):
     """The connection is to be closed. `text` is for the log, empty where counters report instead."""
 
     reason: CloseReason

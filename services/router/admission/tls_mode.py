@@ -10,8 +10,9 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final
 
+from msgspec import Struct
+
 from services.shared.config.options.tls import TlsOptions
-from services.shared.records.record import record
 
 HANDSHAKE_RECORD: Final = 0x16
 """First byte of a TLS client's first record."""
@@ -28,8 +29,7 @@ class Step(Enum):
     STAY_CLEAR = "go on without TLS"
 
 
-@record
-class TlsMode:
+class TlsMode(Struct, frozen=True, kw_only=True):
     """How a listener opens its connections.
 
     `hello_first_ns`: None sends INFO first; 0 wants TLS before anything is sent; more waits that long for a client that
@@ -46,8 +46,7 @@ TLS_AT_ONCE: Final = TlsMode(hello_first_ns=0)
 """Routes, gateways and WebSocket: TLS comes before everything."""
 
 
-@record
-class Progress:
+class Progress(Struct, frozen=True, kw_only=True):
     """What has happened: INFO sent, waits over, PROXY header taken off, bytes received since."""
 
     greeted: bool = False

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from msgspec import Struct
+
 from services.router.admission.directory import Account, ConnectionType, Listener, User
 from services.router.admission.hello import Hello
 from services.shared.identity.permissions import UNLIMITED, Permissions
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
@@ -21,8 +23,7 @@ if TYPE_CHECKING:
 REDACTED: Final = "[REDACTED]"
 
 
-@record
-class Identity:
+class Identity(Struct, frozen=True, kw_only=True):
     """Who a connection is or claims to be, for people: nkey before user name before token (reference: security 1.5).
 
     `claimed` is the key of somebody who came with a JWT.
@@ -64,16 +65,14 @@ class Identity:
 ANONYMOUS: Final = Identity()
 
 
-@record
-class Limits:
+class Limits(Struct, frozen=True, kw_only=True):
     """The limits of one connection, the smallest of user, account and server; -1 is unlimited."""
 
     max_payload_bytes: int = UNLIMITED
     max_subscriptions: int = UNLIMITED
 
 
-@record
-class Admitted:
+class Admitted(Struct, frozen=True, kw_only=True):
     """The connection may go on in this account, as this user.
 
     `user` is None where nothing was asked for. `proxy_key` is the trusted key of the proxy before it, or empty. `warning`,
@@ -95,8 +94,7 @@ class Admitted:
         return None if self.user is None else self.user.permissions
 
 
-@record
-class Refused:
+class Refused(Struct, frozen=True, kw_only=True):
     """The connection is closed: `err_text` goes to the peer (None: nothing), the other texts to the log.
 
     `account` is set when the user was known but the account had no room. `proxy_key` is the trusted key of the proxy before
@@ -113,21 +111,21 @@ class Refused:
     warning: str = ""
 
 
-@record
-class CheckPassword:
+class CheckPassword(Struct, frozen=True, kw_only=True):
     """A bcrypt hash must be checked, which takes time: `then` if it matches, `otherwise` if not.
 
     `hash` and `password` are the arguments of `passwords.matches_bcrypt`.
     """
 
-    hash: str = field(repr=False)
-    password: str = field(repr=False)
+    hash: str
+    password: str
     then: Admitted | Refused
     otherwise: Refused
 
+    __repr__ = repr_without("hash", "password")
 
-@record
-class AwaitAccount:
+
+class AwaitAccount(Struct, frozen=True, kw_only=True):
     """The account of a user is not in force, or not any more, but may be found: then judge again.
 
     `otherwise` holds if it is not. `hello` and `facts` are what was judged.

@@ -12,6 +12,8 @@ import time
 from typing import Final
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.admission.directory import Listener
 from services.router.admission.nonces import NONCE_ENTROPY_BYTES, encode_nonce
@@ -27,7 +29,6 @@ from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.errors import CertificateError
 from services.shared.member.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, choose
 from services.shared.member.routes.route_info import MalformedLineError
-from services.shared.records.record import record, replace
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -35,8 +36,7 @@ from services.shared.wire.close_reasons import CloseReason
 _NO_CHOICE: Final = ("", OFF, NOT_SUPPORTED)
 
 
-@record
-class LeafEntrance:
+class LeafEntrance(Struct, frozen=True, kw_only=True):
     """How leaf nodes come up: with TLS, without it (None), and how we compress."""
 
     tls: TlsEntrance | None

@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from services.router.leafs.leaf_lines import LINE_BYTES_MAX, HubInfo, compression_line, parse_hub_info
 from services.shared.member.compression import OFF, UnknownCompressionError, answer, choose
 from services.shared.member.routes.route_info import MalformedLineError
-from services.shared.records.record import record
 from services.shared.wire import errors
 
 STALE: Final = "Stale Leaf Node Connection - Closing"
@@ -23,8 +24,7 @@ WRONG_PORT: Final = "Attempted to connect to wrong port"
 SAME_CLUSTER: Final = "remote leafnode has same cluster name"
 
 
-@record
-class LeafJoined:
+class LeafJoined(Struct, frozen=True, kw_only=True):
     """The hub took us in. `rest` was received already and belongs to whoever carries the connection.
 
     `compression` is what monitoring shows where nothing is compressed.
@@ -35,23 +35,20 @@ class LeafJoined:
     compression: str = ""
 
 
-@record
-class Secure:
+class Secure(Struct, frozen=True, kw_only=True):
     """The TLS handshake is due, on the socket, of which `received` was read already. Then comes `secured`."""
 
     received: bytes
 
 
-@record
-class Compress:
+class Compress(Struct, frozen=True, kw_only=True):
     """Everything after `output` is compressed, both ways; `received` was read already."""
 
     mode: str
     received: bytes
 
 
-@record
-class LeafFailed:
+class LeafFailed(Struct, frozen=True, kw_only=True):
     """The connection is to be closed: `err` goes to the hub first, if there is one; `text` is for the log.
 
     `said` tells a complaint of the hub from one of ours.

@@ -7,8 +7,9 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
+from msgspec import Struct
+
 from services.router.websocket.upgrade import accept_value
-from services.shared.records.record import record
 
 HEAD_BYTES_MAX: Final = 64 << 10
 _STATUS: Final = re.compile(r"HTTP/1\.[01] (\d{3})(?: ([^\r\n]*))?")
@@ -20,8 +21,7 @@ class BadAnswerError(ValueError):
     """What came is no HTTP answer, or not the one that was asked for; the text says why."""
 
 
-@record
-class Answer:
+class Answer(Struct, frozen=True, kw_only=True):
     """Status and fields, their names in lower case. `rest` came behind the head."""
 
     status: int
@@ -96,8 +96,7 @@ def _message(lines: list[str]) -> bytes:
     return "".join(f"{line}\r\n" for line in (*lines, "")).encode()
 
 
-@record
-class Upgraded:
+class Upgraded(Struct, frozen=True, kw_only=True):
     """What the hub agreed to."""
 
     compress: bool

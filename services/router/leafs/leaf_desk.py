@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, assert_never
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.decision import ConnectionFacts, decide_admission, effective_limits
 from services.router.admission.desk import CheckLater
 from services.router.admission.directory import ConnectionType, Directory, Listener
@@ -41,7 +44,6 @@ from services.shared.member.accounts import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.member.compression import NOT_SUPPORTED, OFF
 from services.shared.member.engine_limits import payload_limit, subscription_limit
 from services.shared.member.routes.route_info import MalformedLineError
-from services.shared.records.record import record, replace
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -61,8 +63,7 @@ def loop_text(account: str) -> str:
     return f"Loop detected for leafnode account={quote(account)}. Delaying attempt to reconnect for 30s"
 
 
-@record
-class Below:
+class Below(Struct, frozen=True, kw_only=True):
     """What lies below NATS on a connection; `tls` are version and cipher suite. `certificate` is what the leaf node showed,
     where that may say who it is.
     """
@@ -72,8 +73,7 @@ class Below:
     certificate: PeerCertificate | None = None
 
 
-@record
-class LeafNewcomer:
+class LeafNewcomer(Struct, frozen=True, kw_only=True):
     """A leaf node that has not proved who it is, with what it claims. `started_ns` is wall-clock time."""
 
     cid: int
@@ -100,8 +100,7 @@ class LeafNewcomer:
         )  # fmt: skip
 
 
-@record
-class _Refusal:
+class _Refusal(Struct, frozen=True, kw_only=True):
     """Why a leaf node that proved who it is may not stay."""
 
     reason: CloseReason

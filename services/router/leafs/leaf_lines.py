@@ -6,9 +6,11 @@ import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.member.routes.route_info import MalformedLineError, Members, json_object, render
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 from services.shared.telemetry.release import PRODUCT
 
 LEAF_PROTOCOL: Final = 1
@@ -18,8 +20,7 @@ LINE_BYTES_MAX: Final = 64 << 10
 """INFO and CONNECT between servers (reference: 0.2)."""
 
 
-@record
-class HubInfo:
+class HubInfo(Struct, frozen=True, kw_only=True):
     """What the side that was dialled says. `permissions` are what it lets us do: publish to it, subscribe there."""
 
     server_id: str
@@ -44,8 +45,7 @@ class HubInfo:
     """The hub accepts JetStream requests without a domain prefix on this connection."""
 
 
-@record
-class LeafConnect:
+class LeafConnect(Struct, frozen=True, kw_only=True):
     """CONNECT of a leaf node, apart from its credentials."""
 
     name: str
@@ -65,16 +65,17 @@ class LeafConnect:
     """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
 
 
-@record
-class Proof:
+class Proof(Struct, frozen=True, kw_only=True):
     """What shows who we are; empty where nothing does."""
 
     user: str = ""
-    password: str = field(default="", repr=False)
-    auth_token: str = field(default="", repr=False)
+    password: str = ""
+    auth_token: str = ""
     nkey: str = ""
-    jwt: str = field(default="", repr=False)
-    sig: str = field(default="", repr=False)
+    jwt: str = ""
+    sig: str = ""
+
+    __repr__ = repr_without("password", "auth_token", "jwt", "sig")
 
 
 def parse_hub_info(text: bytes) -> HubInfo:
@@ -125,8 +126,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
     )
 
 
-@record
-class OwnServer:
+class OwnServer(Struct, frozen=True, kw_only=True):
     """What this server says of itself on leaf node connections. Its cluster may change, so that comes with the line.
 
     `tls_required` and `tls_verify` are those of the listener for leaf nodes, over WebSocket as well. `domain` is that of its

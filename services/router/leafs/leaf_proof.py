@@ -6,10 +6,12 @@ import base64
 import re
 from typing import Final
 
+from msgspec import Struct
+
 from services.router.leafs.leaf_lines import Proof
 from services.shared.config.leaf_urls import LeafUrl
 from services.shared.identity.nkeys import public_key, sign
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 
 _BLOCK: Final = re.compile(r"\s*[^\n]*-{3,}[^\n]*-{3,}\r?\n([\w\-.=]+)\r?\n[^\n]*-{3,}[^\n]*-{3,}(?:\r?\n|$)")
 _SEED: Final = re.compile(r"^\s*(S[OAU][A-Z2-7]+)", re.MULTILINE)
@@ -19,12 +21,13 @@ class MalformedProofError(ValueError):
     """A file with a secret is not what it should be; the text says how, without the secret."""
 
 
-@record
-class Secret:
+class Secret(Struct, frozen=True, kw_only=True):
     """A seed, and the JWT that it belongs to if there is one."""
 
-    seed: str = field(repr=False)
-    jwt: str = field(default="", repr=False)
+    seed: str
+    jwt: str = ""
+
+    __repr__ = repr_without("seed", "jwt")
 
 
 def read_credentials(text: str, *, path: str) -> Secret:

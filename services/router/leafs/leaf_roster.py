@@ -6,12 +6,12 @@ import json
 from collections.abc import Iterator
 from typing import Any, Protocol
 
+from msgspec import Struct
+
 from services.router.admission.directory import ConnectionType
-from services.shared.records.record import record
 
 
-@record
-class LeafPeer:
+class LeafPeer(Struct, frozen=True, kw_only=True):
     """One leaf node connection. `spoke`: the other side is the hub. `started_ns` is wall-clock time.
 
     `remote_account` is what the other side calls the account, as far as it said so. `compression` is what was agreed where

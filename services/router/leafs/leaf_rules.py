@@ -7,6 +7,9 @@ from collections.abc import Iterable
 from types import MappingProxyType
 from typing import Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.admission.directory import (
     AUTH_TIMEOUT_NS,
     TLS_GRACE_NS,
@@ -22,7 +25,6 @@ from services.shared.engine.handover import Watch
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.member.accounts import GLOBAL_ACCOUNT
 from services.shared.member.engine_limits import peer_watch
-from services.shared.records.record import record, replace
 
 STREAM_SUBJECTS: Final = ("$JS.API.>", "$KV.>", "$OBJ.>")
 SYSTEM_STREAM_SUBJECTS: Final = (*STREAM_SUBJECTS, "$JSC.>", "$NRG.>")
@@ -31,8 +33,7 @@ SYSTEM_STREAM_SUBJECTS: Final = (*STREAM_SUBJECTS, "$JSC.>", "$NRG.>")
 _VERSION: Final = re.compile(r"v?(\d+)\.(\d+)\.(\d+)")
 
 
-@record
-class LeafRules:
+class LeafRules(Struct, frozen=True, kw_only=True):
     """Who may connect as a leaf node, and as what. `default_account` is for those whom nothing else binds to one.
 
     `ping_interval_ns` and `watch` are for connections in both directions.

@@ -5,6 +5,8 @@ from __future__ import annotations
 import socket
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.accept_loop import accept_loop
 from services.router.leafs.arrivals_loop import Arrivals, LeafEntrance
@@ -23,14 +25,12 @@ from services.shared.member.accounts import GLOBAL_ACCOUNT
 from services.shared.member.events import Who
 from services.shared.member.routes.retrying import Reporting
 from services.shared.member.routes.route_info import MalformedLineError
-from services.shared.records.record import record, replace
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
 
-@record
-class RemoteRules:
+class RemoteRules(Struct, frozen=True, kw_only=True):
     """What connections to hubs keep to."""
 
     reconnect_ns: int
@@ -38,8 +38,7 @@ class RemoteRules:
     remotes: tuple[RemoteOptions, ...]
 
 
-@record
-class LeafTerms:
+class LeafTerms(Struct, frozen=True, kw_only=True):
     """All that the options say of leaf node connections; a reload brings others. `server` knows this server only."""
 
     rules: LeafRules

@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterator
 from typing import Final, Protocol, assert_never
 
 import trio
+from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.leafs.dialled_leaf import (
     Compress,
@@ -25,7 +27,6 @@ from services.router.leafs.way_loop import HubTls, NoWayError, connect, os_text,
 from services.shared.config.leaf_urls import LeafUrl, parse_leaf_url
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
-from services.shared.records.record import record, replace
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.telemetry.log import Logger
 
@@ -49,8 +50,7 @@ def delay_after(text: str) -> float:
     return next((delay for known, delay in _DELAYS if known in text), 0.0)
 
 
-@record
-class Reached:
+class Reached(Struct, frozen=True, kw_only=True):
     """A hub took us in: the connection, what it said, where it is."""
 
     stream: LayeredStream

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec import Struct
+
 from services.router.leafs.leaf_rules import with_denied
 from services.shared.identity.permissions import Permissions
-from services.shared.records.record import record
 
 
-@record
-class LeafConnection:
+class LeafConnection(Struct, frozen=True, kw_only=True):
     """`permissions` are the configured ones, `blocked` the JetStream subjects that are denied on top of them."""
 
     server_id: str

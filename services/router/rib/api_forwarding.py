@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.router.admission.desk import Rules
 from services.router.rib.imports import NOTHING, ImportedService
-from services.shared.records.record import replace
 
 RESPONSE_TIMEOUT_NS: Final = 120_000_000_000
 _CONSUMER_CALLS: Final = ("CREATE", "DURABLE", "NAMES", "LIST", "INFO", "DELETE", "PAUSE", "UNPIN", "LEADER", "PEER")

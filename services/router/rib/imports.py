@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+
 from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import EngineControl
 from services.shared.engine.rules import compile_imports
 from services.shared.member.accounts import AccountNumbers
-from services.shared.records.record import record
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
@@ -22,8 +23,7 @@ if TYPE_CHECKING:
 _SINGLE: Final = "Singleton"
 
 
-@record(kw_only=False)
-class ImportedStream:
+class ImportedStream(Struct, frozen=True):
     """Subjects of another account, and what they are here."""
 
     exporter: str
@@ -32,8 +32,7 @@ class ImportedStream:
     allow_trace: bool = False
 
 
-@record(kw_only=False)
-class ImportedService:
+class ImportedService(Struct, frozen=True):
     """Where requests on `to` go, and how they are answered."""
 
     exporter: str
@@ -46,8 +45,7 @@ class ImportedService:
     allow_trace: bool = False
 
 
-@record
-class AccountImports:
+class AccountImports(Struct, frozen=True, kw_only=True):
     """Everything that one account imports."""
 
     streams: tuple[ImportedStream, ...] = ()

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.router.views.subsz import sublist_stats
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
 from services.shared.config.options.crossings import Export, ServiceLatency
 from services.shared.config.options.mappings import SubjectMapping
 from services.shared.engine.views import AccountView
-from services.shared.records.record import record
 from services.shared.subjects.transform import local_pattern
 from services.shared.wire.times import SECOND_NS, rfc3339
 
@@ -24,8 +25,7 @@ SERVICE_TYPE: Final = 2
 """How the way of an answer is numbered among imports."""
 
 
-@record
-class OpenRequest:
+class OpenRequest(Struct, frozen=True, kw_only=True):
     """A request that may still be answered on `subject`. `account` asked and gets the answer on `reply`."""
 
     subject: str

@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.router.closed_ring import Closed
 from services.router.views.subscriptions import listed
 from services.shared.engine.views import ConnectionView
 from services.shared.member.system_services import EndpointError
-from services.shared.records.record import record
 from services.shared.wire.json_text import read_short
 from services.shared.wire.times import duration_text, rfc3339, uptime_text
 
@@ -66,8 +67,7 @@ def closed_row(closed: Closed) -> Row:
     return row
 
 
-@record
-class Clock:
+class Clock(Struct, frozen=True, kw_only=True):
     """What time it is: by the wall, and by the engine that timed the connections."""
 
     wall_ns: int
@@ -78,8 +78,7 @@ class Clock:
         return self.wall_ns - (self.engine_ns - engine_ns)
 
 
-@record
-class Page:
+class Page(Struct, frozen=True, kw_only=True):
     """What is shown of a sorted set of rows; `total` is the size of the set before paging and most filters."""
 
     rows: Sequence[Row]

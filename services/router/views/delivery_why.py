@@ -6,16 +6,16 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.engine.prospects import Prospect, Receiver
-from services.shared.records.record import record
 
 DEPTH_MAX: Final = 8
 """Accounts that a request is followed through."""
 HOPS: Final = {"route": "over a route", "leafnode": "over a leaf node connection", "gateway": "over a gateway"}
 
 
-@record
-class Names:
+class Names(Struct, frozen=True, kw_only=True):
     """How to name what the engine numbers: accounts by number, and what is known about a connection by its id."""
 
     account: Callable[[int], str]

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from services.router.admission.directory import Listener
 from services.router.views import healthz, nodez, process, standalone, varz
@@ -20,7 +21,6 @@ from services.shared.engine.views import SubscriptionView
 from services.shared.identity.permissions import Permissions
 from services.shared.member.server_info import server_info
 from services.shared.member.system_services import Asker, Endpoint, EndpointError, Request, SystemServices
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.runtime.usage import ProcessUsage, core_count, usable_cores
 

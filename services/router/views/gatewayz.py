@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
+from msgspec import Struct
+
 from services.router.views.connz import Clock
 from services.router.views.subscriptions import in_order, subscription_detail
 from services.shared.engine.views import ConnectionView, GatewayAccountView, SubscriptionView
 from services.shared.member.gateways.remote_clusters import Connection, RemoteClusters
-from services.shared.records.record import record
 from services.shared.wire.times import duration_text, rfc3339, uptime_text
 
 DECLINED_MAX: Final = 1000
@@ -31,8 +32,7 @@ class Gateways(Protocol):
         """What is wanted over some connections."""
 
 
-@record
-class Names:
+class Names(Struct, frozen=True, kw_only=True):
     """What accounts are called: all of them, and one by its number."""
 
     all: tuple[str, ...]

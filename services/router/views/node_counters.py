@@ -6,9 +6,9 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from services.shared.engine.views import AccountView, Traffic
-from services.shared.records.record import replace
 
 _NOT_ADDED: Final = ("now_ns", "subscriptions")
 """Each router already counts the others' interest among its subscriptions."""

@@ -8,14 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
+from msgspec import Struct
+
 from services.router.admission.directory import Directory, Listener, User
 from services.shared.engine.rules import compile_permit, is_reserved_subject
 from services.shared.identity.permissions import Permissions, SubjectPermission
-from services.shared.records.record import record
 
 
-@record
-class Question:
+class Question(Struct, frozen=True, kw_only=True):
     """May the user `publish`, or else subscribe (in a `queue` group), to the subject?"""
 
     publish: bool
@@ -23,8 +23,7 @@ class Question:
     queue: str = ""
 
 
-@record
-class Verdict:
+class Verdict(Struct, frozen=True, kw_only=True):
     """The answer, and the rule behind it: which `list` of the configuration, and its `entry` if one decides."""
 
     allowed: bool

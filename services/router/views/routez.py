@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Protocol, TypeAlias
 
+from msgspec import Struct
+
 from services.router.views.connz import Clock
 from services.router.views.subscriptions import subscription_detail
 from services.shared.engine.views import ConnectionView, SubscriptionView
@@ -12,7 +14,6 @@ from services.shared.identity.permissions import Permissions
 from services.shared.member.compression import answer
 from services.shared.member.routes.introduction import shown_subjects
 from services.shared.member.routes.peer import Peer
-from services.shared.records.record import record
 from services.shared.wire.times import duration_text, rfc3339, uptime_text
 
 
@@ -30,8 +31,7 @@ Row: TypeAlias = tuple[Peer, ConnectionView, str]
 """A peer, what the engine says of its connection, and the mode of compression."""
 
 
-@record
-class Interest:
+class Interest(Struct, frozen=True, kw_only=True):
     """What the servers behind connections want, by connection, as far as it is to be shown."""
 
     subs: Mapping[int, Sequence[SubscriptionView]]

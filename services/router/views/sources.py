@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from msgspec import Struct
+
 from services.router.admission.desk import Desk
 from services.router.closed_ring import ClosedRing
 from services.router.newcomers import arrived, unsettled_note
@@ -12,7 +14,6 @@ from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.views import AccountView, ConnectionView
 from services.shared.member.accounts import AccountNumbers
 from services.shared.member.system_services import Asker
-from services.shared.records.record import record
 from services.shared.wire.json_text import read_short
 
 if TYPE_CHECKING:
@@ -22,8 +23,7 @@ if TYPE_CHECKING:
     from services.shared.member.routes.peer import Peer
 
 
-@record
-class Sources:
+class Sources(Struct, frozen=True, kw_only=True):
     """The parts of a router that know, and its clock. `unique_id` names events.
 
     `peers` are the servers with routes, `leafs` those with leaf

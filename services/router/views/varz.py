@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec import Struct
+
 from services.router.admission.directory import AUTH_TIMEOUT_NS, TLS_GRACE_NS
 from services.shared.config.leaf_urls import parse_leaf_url
 from services.shared.config.options.gateway import RemoteGatewayOptions
@@ -16,7 +18,6 @@ from services.shared.config.route_urls import parse_gateway_url, parse_route_url
 from services.shared.member.accounts import GLOBAL_ACCOUNT
 from services.shared.member.cluster_face import shown_cluster
 from services.shared.member.server_info import FEATURE_FLAGS
-from services.shared.records.record import record
 from services.shared.runtime.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
@@ -35,8 +36,7 @@ if TYPE_CHECKING:
 _TLS_TIMEOUT_NS: Final = 2 * SECOND_NS
 
 
-@record
-class Standing:
+class Standing(Struct, frozen=True, kw_only=True):
     """What holds for a server until its next reload. `ports` are the real ones, `started_ns` and `loaded_ns` wall time.
 
     `certificate_ends` has the end of the certificate of each listener with TLS, as wall time.
@@ -53,8 +53,7 @@ class Standing:
     certificate_ends: Mapping[str, int]
 
 
-@record
-class Advertised:
+class Advertised(Struct, frozen=True, kw_only=True):
     """What clients are told now of the cluster: its name, and where its servers are."""
 
     cluster: str = ""
@@ -65,8 +64,7 @@ class Advertised:
 NOTHING_ADVERTISED: Final = Advertised()
 
 
-@record
-class Machine:
+class Machine(Struct, frozen=True, kw_only=True):
     """What a server takes of its machine."""
 
     memory_bytes: int

@@ -10,7 +10,9 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.websocket import WebsocketOptions
@@ -20,14 +22,15 @@ _VALUE: Final = re.compile(r"[\x20-\x7e]*")
 _FORBIDDEN_IN_VALUES: Final = '";\\'
 
 
-@record
-class CookieCredentials:
+class CookieCredentials(Struct, frozen=True, kw_only=True):
     """What the configured cookies held; empty where a cookie is not configured or did not come."""
 
-    jwt: str = field(default="", repr=False)
+    jwt: str = ""
     user: str = ""
-    password: str = field(default="", repr=False)
-    token: str = field(default="", repr=False)
+    password: str = ""
+    token: str = ""
+
+    __repr__ = repr_without("jwt", "password", "token")
 
 
 NO_CREDENTIALS: Final = CookieCredentials()

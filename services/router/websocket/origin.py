@@ -10,13 +10,12 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import SplitResult, urlsplit
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
-@record
-class Origin:
+class Origin(Struct, frozen=True, kw_only=True):
     """Scheme, host and port; only `http` and `https` have a meaning here."""
 
     scheme: str
@@ -40,8 +39,7 @@ def own_origin(*, host_field: str, tls: bool) -> Origin:
     return parse_origin(f"{scheme}://{host_field}")
 
 
-@record
-class OriginPolicy:
+class OriginPolicy(Struct, frozen=True, kw_only=True):
     """The rules in force on one listener. `allowed` of None means that any origin is fine."""
 
     same: bool

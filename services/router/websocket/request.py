@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 if TYPE_CHECKING:
     import h11
@@ -23,8 +23,7 @@ _REQUEST_LINE: Final = re.compile(rb"[!-~]+ [!-~]+ HTTP/[0-9]\.[0-9]\r?")
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
-@record
-class RequestHead:
+class RequestHead(Struct, frozen=True, kw_only=True):
     """Request line and header fields. Field names are lower case; values are Latin-1 text without outer blanks."""
 
     method: str

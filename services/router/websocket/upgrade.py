@@ -16,11 +16,12 @@ import re
 from enum import Enum
 from typing import Final
 
+from msgspec import Struct
+
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials, cookie_credentials
 from services.router.websocket.origin import OriginPolicy, origin_policy
 from services.router.websocket.request import RequestError, RequestHead, RequestReader
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import record
 
 _ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _KEY_BYTES: Final = 16
@@ -52,8 +53,7 @@ class UpgradeKind(Enum):
 _SUFFIXES: Final = {UpgradeKind.LEAFNODE: "/leafnode", UpgradeKind.MQTT: "/mqtt"}
 
 
-@record
-class UpgradeRules:
+class UpgradeRules(Struct, frozen=True, kw_only=True):
     """What one listener accepts, made once from its options with `upgrade_rules`."""
 
     options: WebsocketOptions
@@ -62,21 +62,18 @@ class UpgradeRules:
     kinds: frozenset[UpgradeKind]
 
 
-@record
-class NeedMore:
+class NeedMore(Struct, frozen=True, kw_only=True):
     """The request is not complete."""
 
 
-@record
-class Refused:
+class Refused(Struct, frozen=True, kw_only=True):
     """No upgrade: send `response` (it may be empty), log `reason`, close."""
 
     response: bytes
     reason: str
 
 
-@record
-class Accepted:
+class Accepted(Struct, frozen=True, kw_only=True):
     """The upgrade is agreed: send `response`; frames follow in both directions.
 
     `compress`: permessage-deflate without context takeover. `no_masking`: the peer's frames come without masks.
@@ -138,8 +135,7 @@ def _judge(rules: UpgradeRules, head: RequestHead) -> Refused | Accepted:
     return _accept(rules, head, place)
 
 
-@record
-class _Place:
+class _Place(Struct, frozen=True, kw_only=True):
     """Where a request goes: the host it names and the protocol its path asks for."""
 
     host: str

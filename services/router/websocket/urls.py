@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from services.shared.config.options.websocket import WebsocketOptions
@@ -16,8 +16,7 @@ if TYPE_CHECKING:
 _ANY_ADDRESS: Final = frozenset({"0.0.0.0", "::", ""})
 
 
-@record
-class Endpoint:
+class Endpoint(Struct, frozen=True, kw_only=True):
     """A host without brackets, and a port."""
 
     host: str

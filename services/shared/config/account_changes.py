@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
-from services.shared.records.record import record, replace
 
 
-@record
-class AccountChanges:
+class AccountChanges(Struct, frozen=True, kw_only=True):
     """Accounts that are new or different, and the names of those that are gone."""
 
     accounts: tuple[AccountOptions, ...]

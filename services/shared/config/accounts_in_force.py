@@ -11,19 +11,19 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
+from msgspec import Struct
+
 from services.shared.config.account_claims import claimed_account
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.identity.claims import member, objects, read_claims, shown_claims
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import KeyKind, is_public
-from services.shared.records.record import record
 
 REMEMBERED: Final = 1 << 14
 """How many JWTs need not be read again: to check a signature takes longer than everything else about an account."""
 
 
-@record
-class Outline:
+class Outline(Struct, frozen=True, kw_only=True):
     """What a JWT says of its account, whoever may have signed it. `ends_s` is in seconds since 1970.
 
     `imports_from` has keys of accounts and nothing else: they go into requests and addresses.

@@ -5,14 +5,12 @@ A field may be written `log.debug`: it belongs to the record in the field `log`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
-from services.shared.records.record import replace
+from msgspec import Struct
+from msgspec.structs import replace
 
-if TYPE_CHECKING:
-    from _typeshed import DataclassInstance
-
-    Record = TypeVar("Record", bound=DataclassInstance)
+Record = TypeVar("Record", bound=Struct)
 
 Fields = dict[str, object]
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import replace
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions

@@ -9,12 +9,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from services.shared.config.activations import is_activated
 from services.shared.config.crossings import covering_export, find_import_faults
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
 from services.shared.config.options.crossings import Export, Import, ServiceImport
 from services.shared.config.options.node import Options
-from services.shared.records.record import replace
 
 UNKNOWN_YET: Final = AccountClaims(jwt="", issuer="")
 """A system account whose JWT has still to come. Who has its own key can send it."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from urllib.parse import unquote, urlsplit
 
+from msgspec.structs import replace
+
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.node import Options
 from services.shared.config.overrides import FlagOverrides
 from services.shared.config.route_urls import parse_route_url
-from services.shared.records.record import replace
 
 
 def with_cluster_flags(options: Options, flags: FlagOverrides) -> Options:

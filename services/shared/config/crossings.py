@@ -12,9 +12,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import zip_longest
 from typing import Final, Generic, TypeVar
 
+from msgspec import Struct
+
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.crossings import Export, Import, ServiceExport, ServiceImport, StreamImport
-from services.shared.records.record import record
 from services.shared.subjects.tokens import covers, has_wildcard, is_valid_subject
 from services.shared.subjects.transform import find_import_fault, local_pattern, numbered
 from services.shared.wire.quote import quote
@@ -41,8 +42,7 @@ def find_crossing_faults(accounts: Sequence[AccountOptions]) -> Iterator[str]:
     yield from (fault.text for fault in find_import_faults(known))
 
 
-@record(kw_only=False)
-class ImportFault:
+class ImportFault(Struct, frozen=True):
     """An import that cannot be, in which account, and why."""
 
     importer: str
@@ -100,8 +100,7 @@ class _Accepted(Generic[SomeImport]):
         return (importer, imported.account, imported.subject) in self._names
 
 
-@record
-class _Kind(Generic[SomeImport]):
+class _Kind(Struct, Generic[SomeImport], frozen=True, kw_only=True):
     """What imports of streams, or of services, have of their own. `fault` judges those that an export grants."""
 
     name: str

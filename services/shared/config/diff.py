@@ -11,6 +11,9 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.gateway import GatewayOptions
@@ -20,7 +23,6 @@ from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.config.units import SECOND, format_duration, format_float
 from services.shared.config.validation import configured_users
-from services.shared.records.record import fields, record, replace
 from services.shared.wire.quote import quote
 
 _GLOBAL_ACCOUNT: Final = "$G"
@@ -32,15 +34,13 @@ _REDACTED: Final = "[REDACTED]"
 _CIPHERS: Final = {"chachapoly": "ChaCha20-Poly1305", "aes": "AES-GCM"}
 
 
-@record
-class Refused:
+class Refused(Struct, frozen=True, kw_only=True):
     """The new configuration cannot be taken over by a running node."""
 
     reason: str
 
 
-@record
-class Accepted:
+class Accepted(Struct, frozen=True, kw_only=True):
     """`lines` go to the log in this order; `changed` has the names of the fields of `Options` that differ."""
 
     options: Options
@@ -82,9 +82,9 @@ def compare(*, old: Options, new: Options) -> Refused | Accepted:
         options=new,
         lines=(*_lines(old, new), f"Reloaded server configuration ({new.config_digest})"),
         changed=frozenset(
-            item.name
-            for item in fields(Options)
-            if item.name != "config_digest" and getattr(old, item.name) != getattr(new, item.name)
+            field_name
+            for field_name in Options.__struct_fields__
+            if field_name != "config_digest" and getattr(old, field_name) != getattr(new, field_name)
         ),
     )
 

@@ -13,7 +13,6 @@ from services.shared.config.leaf_urls import shown_leaf_url
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
 from services.shared.config.units import format_duration
-from services.shared.records.record import fields
 from services.shared.wire.quote import quote
 
 _NONE: Final = LeafnodesOptions()
@@ -81,9 +80,9 @@ def _remote_lines(old: RemoteOptions, new: RemoteOptions | None) -> Iterator[str
     if old.disabled != new.disabled:
         yield f"{name} Disabled value is: {_flag(new.disabled)}"
     others = [
-        item.name.removesuffix("_ns")
-        for item in fields(RemoteOptions)
-        if item.name not in ("compression", "disabled") and getattr(old, item.name) != getattr(new, item.name)
+        field_name.removesuffix("_ns")
+        for field_name in RemoteOptions.__struct_fields__
+        if field_name not in ("compression", "disabled") and getattr(old, field_name) != getattr(new, field_name)
     ]
     if others:
         yield f"{name} changed: {', '.join(others)}"

@@ -8,8 +8,10 @@ from __future__ import annotations
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
+from msgspec import Struct
+
 from services.shared.config.route_urls import shown_route_url
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
 LEAF_PORT: Final = 7422
@@ -18,8 +20,7 @@ _SCHEMES: Final = {"nats": (False, False), "nats-leaf": (False, False), "leaf": 
 """Whether there is TLS, whether there is WebSocket."""
 
 
-@record
-class LeafUrl:
+class LeafUrl(Struct, frozen=True, kw_only=True):
     """Where a hub listens, what lies below NATS, and who we are there. A user without a password may be a token.
 
     `path` is that of a WebSocket, in front of what leaf nodes ask for.
@@ -28,10 +29,12 @@ class LeafUrl:
     host: str
     port: int
     user: str = ""
-    password: str | None = field(default=None, repr=False)
+    password: str | None = None
     tls: bool = False
     websocket: bool = False
     path: str = ""
+
+    __repr__ = repr_without("password")
 
     @property
     def address(self) -> str:

@@ -10,20 +10,21 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.shared.config.baseline import with_defaults
 from services.shared.config.errors import FileError, OptionErrors, ValidationError
 from services.shared.config.includes import ReadFile, read_text
 from services.shared.config.options.node import Options
 from services.shared.config.overrides import FlagOverrides, apply_flags, flags_after_start
-from services.shared.records.record import record, replace
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
     from services.shared.config.pushed_accounts import Kept, ReadKept
 
 
-@record
-class Loaded:
+class Loaded(Struct, frozen=True, kw_only=True):
     """Options ready to use, and the warnings to print before going on."""
 
     options: Options

@@ -8,17 +8,19 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.shared.config.assembly import Fields, assemble
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.node import Options
-from services.shared.records.record import field, fields, record, replace
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 
-@record
-class FlagOverrides:
+class FlagOverrides(Struct, frozen=True, kw_only=True):
     """What the flags say about options. `tls` is None unless `--tls` itself was given."""
 
     config_file: str = ""
@@ -44,19 +46,21 @@ class FlagOverrides:
     store_dir: str | None = None
     jetstream: bool | None = None
     user: str | None = None
-    password: str | None = field(default=None, repr=False)
-    token: str | None = field(default=None, repr=False)
-    cluster: str | None = field(default=None, repr=False)
+    password: str | None = None
+    token: str | None = None
+    cluster: str | None = None
     cluster_name: str | None = None
     cluster_advertise: str | None = None
     no_advertise: bool | None = None
     connect_retries: int | None = None
-    routes: str | None = field(default=None, repr=False)
+    routes: str | None = None
     tls: bool | None = None
     tls_cert: str | None = None
     tls_key: str | None = None
     tls_ca_cert: str | None = None
     tls_verify: bool | None = None
+
+    __repr__ = repr_without("password", "token", "cluster", "routes")
 
 
 _FIELDS: Final = {
@@ -143,8 +147,8 @@ def apply_flags(options: Options, flags: FlagOverrides) -> Options:
 
 def flags_after_start(flags: FlagOverrides) -> FlagOverrides:
     """What is left of the flags when the file is read again."""
-    lost = {item.name: None for item in fields(flags) if item.name not in KEPT_ON_RELOAD | {"config_file"}}
-    return replace(flags, **lost)  # type: ignore[arg-type]  # Every field that is lost accepts None.
+    lost = {field_name: None for field_name in flags.__struct_fields__ if field_name not in KEPT_ON_RELOAD | {"config_file"}}
+    return replace(flags, **lost)
 
 
 def _tls_files(flags: FlagOverrides) -> bool:

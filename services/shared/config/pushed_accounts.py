@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TypeAlias
 
+from msgspec import Struct, field
+from msgspec.structs import replace
+
 from services.shared.config.accounts_in_force import described, imported_from, in_force
 from services.shared.config.claimed_accounts import with_claimed_accounts
 from services.shared.config.errors import FileError, ValidationError, describe_os_error
@@ -12,11 +15,9 @@ from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.identity.claims import read_claims
 from services.shared.identity.errors import ClaimsError
-from services.shared.records.record import field, record, replace
 
 
-@record
-class Kept:
+class Kept(Struct, frozen=True, kw_only=True):
     """The JWTs in the directory of a resolver, by account, and those that were in force before."""
 
     tokens: Mapping[str, str] = field(default_factory=dict)

@@ -7,18 +7,21 @@ from __future__ import annotations
 
 from urllib.parse import unquote, urlsplit
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.quote import quote
 
 
-@record
-class RouteUrl:
+class RouteUrl(Struct, frozen=True, kw_only=True):
     """Where a server listens for other servers, and who we are there."""
 
     host: str
     port: int
     user: str = ""
-    password: str = field(default="", repr=False)
+    password: str = ""
+
+    __repr__ = repr_without("password")
 
     @property
     def address(self) -> str:

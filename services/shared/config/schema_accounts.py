@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.shared.config.assembly import Fields, assemble
 from services.shared.config.errors import OptionProblem, Position
 from services.shared.config.options.accounts import AccountJetStream, AccountLimits, AccountOptions
@@ -26,7 +28,6 @@ from services.shared.config.schema_mappings import mappings
 from services.shared.config.schema_permissions import permissions
 from services.shared.config.unsupported import is_switched_off, refuse_unsupported
 from services.shared.identity.permissions import Permissions
-from services.shared.records.record import replace
 from services.shared.wire.quote import quote
 
 GLOBAL_ACCOUNT: Final = "$G"

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.shared.config.assembly import assemble
 from services.shared.config.errors import OptionProblem, Position
 from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
@@ -29,7 +31,6 @@ from services.shared.config.reading import (
 from services.shared.config.schema_permissions import permissions
 from services.shared.config.unsupported import refuse_unsupported
 from services.shared.identity.permissions import Permissions
-from services.shared.records.record import replace
 from services.shared.wire.quote import quote
 
 CONNECTION_TYPES: Final = frozenset(

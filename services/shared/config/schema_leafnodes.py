@@ -6,6 +6,8 @@ import re
 from typing import Final
 from urllib.parse import urlsplit
 
+from msgspec.structs import replace
+
 from services.shared.config.assembly import Fields, assemble
 from services.shared.config.errors import OptionProblem
 from services.shared.config.leaf_urls import parse_leaf_url, shown_leaf_url
@@ -40,7 +42,6 @@ from services.shared.config.reading import (
 from services.shared.config.schema_permissions import subjects
 from services.shared.config.units import SECOND
 from services.shared.config.unsupported import is_switched_off, refuse_unsupported
-from services.shared.records.record import replace
 from services.shared.wire.quote import quote
 
 _VERSION: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)(-.*)?")

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.shared.config.assembly import Fields, assemble
 from services.shared.config.errors import OptionProblem, describe_os_error
 from services.shared.config.includes import ReadFile
@@ -28,7 +30,6 @@ from services.shared.config.reading import (
 )
 from services.shared.config.units import MILLISECOND, DurationError, parse_duration_ns
 from services.shared.config.unsupported import is_switched_off, refuse_unsupported
-from services.shared.records.record import replace
 from services.shared.wire.quote import quote
 
 _FALLBACK_DELAY_NS: Final = 50 * MILLISECOND

@@ -7,16 +7,15 @@ batch, which is short. Questions about what there is are asked of the `views`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Final
 
 from services.shared.engine import _native
+from services.shared.engine.events import Event, decode_event
 from services.shared.engine.handover import Door, Handover, Watch
 from services.shared.engine.layers import S2Session, TlsSession, WebsocketLayer, WebsocketSession
 from services.shared.engine.rules import Imports, Mappings, Permit
 from services.shared.engine.views import EngineViews, ForwardingViews
 from services.shared.wire.close_reasons import CloseReason
-
-Event: TypeAlias = tuple[Any, ...]
 
 _ESCAPES: Final = {ord(blank): f"%{ord(blank):02X}" for blank in " \t\r\n"}
 """An account name is one argument of a control line."""
@@ -30,8 +29,8 @@ class EngineControl:
     _engine: _native.Engine | _native.ManualEngine
 
     def events(self, *, at_most: int) -> list[Event]:
-        """Takes events: tuples whose first member is their name (`engine/py/src/events.rs`)."""
-        return self._engine.events(at_most)
+        """Remove and return up to `at_most` pending events."""
+        return [decode_event(raw) for raw in self._engine.events(at_most)]
 
     def dropped_events(self) -> int:
         """How many events nobody took in time."""

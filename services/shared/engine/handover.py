@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Final, Literal, TypeAlias
 
+from msgspec import Struct
+
 from services.shared.engine.rules import Permit
-from services.shared.records.record import fields, record
 
 ConnectionKind: TypeAlias = Literal[
     "client", "link", "route", "jetstream", "router", "sibling", "leaf_below", "leaf_above", "gateway_out", "gateway_in"
 ]
 
 
-@record
-class OpenRule:
+class OpenRule(Struct, frozen=True, kw_only=True):
     """Lets the engine settle a plain CONNECT by itself where nobody has to say who they are.
 
     `info` are the halves of the INFO after the first PONG; `about` are JSON members of the note, the same for everybody.
@@ -24,8 +24,7 @@ class OpenRule:
     headers: bool
 
 
-@record
-class Watch:
+class Watch(Struct, frozen=True, kw_only=True):
     """What holds for one connection in place of the limits for all: None is as for all.
 
     `write_deadline` is in nanoseconds, and for people. With `write_retry` a receiver that is late stays if it has taken
@@ -44,8 +43,7 @@ class Watch:
 WATCHED_AS_ALL: Final = Watch()
 
 
-@record
-class Handover:
+class Handover(Struct, frozen=True, kw_only=True):
     """A connection as it is given to the engine; see `Admission` in `engine/core/src/conn.rs` for each member.
 
     `connect_within_ns` of None means that the connection is admitted; otherwise nothing but CONNECT is accepted, within
@@ -98,11 +96,10 @@ class Handover:
         return members
 
 
-_HANDOVER_MEMBERS: Final = tuple(field.name for field in fields(Handover))
+_HANDOVER_MEMBERS: Final = Handover.__struct_fields__
 
 
-@record(kw_only=False)
-class Arrival:
+class Arrival(Struct, frozen=True, array_like=True):
     """How a connection came in through a door of the engine. `at_ns` is wall-clock time."""
 
     door: int
@@ -112,8 +109,7 @@ class Arrival:
     at_ns: int
 
 
-@record
-class Door:
+class Door(Struct, frozen=True, kw_only=True):
     """How the engine treats those who come through a listening socket that it accepts from by itself.
 
     `welcome` is what they may do before their CONNECT (its client id is filled in); `info` are the two halves of the INFO

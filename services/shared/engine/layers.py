@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from services.shared.engine import _native
-from services.shared.records.record import record
 
 TlsSession: TypeAlias = _native.TlsSession
 S2Session: TypeAlias = _native.S2Session
@@ -17,8 +18,7 @@ LEAF_MESSAGE_BYTES_MAX: Final = 128 << 20
 """The largest inflated WebSocket message on a leafnode connection: nats-server puts all pending output into one."""
 
 
-@record
-class WebsocketLayer:
+class WebsocketLayer(Struct, frozen=True, kw_only=True):
     """What the HTTP upgrade agreed. `frame_bytes_max` of None does not split output."""
 
     compress: bool
@@ -35,8 +35,7 @@ class WebsocketLayer:
         )  # fmt: skip
 
 
-@record
-class Layers:
+class Layers(Struct, frozen=True, kw_only=True):
     """The sessions that a handshake agreed (`runtime.layered_stream`); the engine takes what is in them.
 
     `received` was read from the socket already, where there are no sessions that keep it.

@@ -9,10 +9,11 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+from msgspec import Struct
+
 from services.shared.engine import _native
 from services.shared.engine.forwarding import EngineControl
 from services.shared.engine.handover import Arrival, Handover
-from services.shared.records.record import record
 from services.shared.wire.close_reasons import CloseReason
 
 
@@ -25,16 +26,14 @@ class Fate(StrEnum):
     GONE = "gone"
 
 
-@record(kw_only=False)
-class Fed:
+class Fed(Struct, frozen=True):
     """What became of input; with `RESTS` the publisher should be quiet until `until_ns`."""
 
     fate: Fate
     until_ns: int
 
 
-@record(kw_only=False)
-class Output:
+class Output(Struct, frozen=True):
     """The next bytes for a peer; `ended` when nothing follows, ever."""
 
     data: bytes

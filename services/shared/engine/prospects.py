@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 
-@record(kw_only=False)
-class Receiver:
+class Receiver(Struct, frozen=True):
     """Who wants a subject: a subscription here, or another server with everybody behind it.
 
     `kind` is client, server (this one), route, leafnode or gateway. Of a `queue` group one member gets a message; `weight`
@@ -23,8 +22,7 @@ class Receiver:
     denied: bool
 
 
-@record(kw_only=False)
-class Prospect:
+class Prospect(Struct, frozen=True):
     """What becomes of a message in `percent` of all cases: its subject after mappings (None: dropped), who wants it, and the
     accounts that it goes on to as a request, with its subject there.
     """

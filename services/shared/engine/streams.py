@@ -6,16 +6,15 @@ Every method returns at once. What is answered comes as an event with the ticket
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
+from msgspec import Struct
 
 from services.shared.engine import _native
 from services.shared.engine.forwarding import Forwarding
 from services.shared.engine.operations import Operation
-from services.shared.records.record import fields, record
-
-StreamEvent: TypeAlias = tuple[Any, ...]
+from services.shared.engine.stream_events import StreamEvent, decode_stream_event
 
 GROUP_BITS: Final = 4
 """A tag is the number of a group, and in so many low bits what the subscription is for."""
@@ -37,8 +36,7 @@ Peer: TypeAlias = tuple[int, int]
 """A node's number and its life, which is another one when its log was lost or damaged."""
 
 
-@record
-class Who:
+class Who(Struct, frozen=True, kw_only=True):
     """Who a stream is, as long as this process runs (`Setup` in `engine/streams`).
 
     `origin` no other start of a process has; `ack_account` is the account's hash where acknowledgements name it.
@@ -54,8 +52,7 @@ class Who:
     payload_bytes_max: int
 
 
-@record
-class Room:
+class Room(Struct, frozen=True, kw_only=True):
     """How much may wait for being stored: bytes, and messages. None is the engine's own limit."""
 
     bytes_max: int | None = None
@@ -66,30 +63,13 @@ class Room:
         return self.bytes_max, self.messages_max
 
 
-_WHO_MEMBERS: Final = tuple(field.name for field in fields(Who))
+_WHO_MEMBERS: Final = Who.__struct_fields__
 
 
 class StreamThread:
-    """The thread that owns the log, all streams and their consumers. `node` is its number among those it shares groups with.
+    """The thread that owns the WAL and all streams and consumers. Its events are in `stream_events`.
 
-    `keys` are ids, ciphers and secrets for its files; the last one is for what is written from now on.
-
-    Events are tuples whose first member is their name:
-
-    | event | then | when |
-    |---|---|---|
-    | `meta` | index, entry | an entry of the control plane was committed |
-    | `meta_state` | index, state | this node was far behind: the state takes the place of its own, then `stored` |
-    | `role` | group, `leader`, `follower` or `outsider`, the leader's number or 0, the term | this or that has changed |
-    | `members` | group, order, numbers of the nodes | `change_members` is through; its leader says it |
-    | `answer` | ticket, JSON or None, why not as `(code, err_code, description)` | |
-    | `piece` | ticket, where to go on or 0, data | answers `archive` |
-    | `note` | group, JSON | something happened in a stream |
-    | `incident` | group, JSON | see `operations.Incident` |
-    | `found` | text | for the log |
-    | `failed` | text | why the log cannot be written; empty when it can again |
-
-    A leader has applied, or told, everything that was committed before it says that it leads.
+    `node` is this node's number in its Raft groups. `keys` lists (ID, cipher, secret); new files use the last one.
     """
 
     __slots__ = ("_engine", "_streams")
@@ -133,7 +113,7 @@ class StreamThread:
 
     def events(self, *, at_most: int) -> list[StreamEvent]:
         """Takes events."""
-        return self._streams.events(at_most)
+        return [decode_stream_event(raw) for raw in self._streams.events(at_most)]
 
     def open_stream(self, who: Who, config: str, ticket: int, *, birth: Sequence[Peer], nodes: Sequence[int]) -> None:
         """Opens a stream, or makes it with this configuration (JSON).

@@ -8,10 +8,11 @@ Every question waits for the end of the forwarding thread's current batch, which
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
+from msgspec import Struct
+
 from services.shared.engine import _native
 from services.shared.engine.handover import Arrival
 from services.shared.engine.prospects import Prospect, Receiver
-from services.shared.records.record import record
 
 AT_ONCE_MAX: Final = 32
 """Connections that are looked at while messages wait; they go on before the next ones are."""
@@ -59,8 +60,7 @@ class SubscriptionView(NamedTuple):
     max: int
 
 
-@record(kw_only=False)
-class Lookups:
+class Lookups(Struct, frozen=True):
     """How an account's subjects were looked up so far: the figures of subsz (reference: operations 6.8)."""
 
     subscriptions: int = 0
@@ -73,8 +73,7 @@ class Lookups:
     fanout_total: int = 0
 
 
-@record(kw_only=False)
-class AccountView:
+class AccountView(Struct, frozen=True):
     """An account as the engine sees it now. `connections` and `traffic` are those of its clients."""
 
     number: int
@@ -84,8 +83,7 @@ class AccountView:
     lookups: Lookups
 
 
-@record(kw_only=False)
-class OpenRequest:
+class OpenRequest(Struct, frozen=True):
     """A request that may still be answered on `subject`. `asker` is the number of the account that asked, `reply` its own
     reply subject; `latency` is `(results, percentage)` where the answer is timed.
     """
@@ -97,8 +95,7 @@ class OpenRequest:
     latency: tuple[bytes, int | None] | None
 
 
-@record(kw_only=False)
-class GatewayAccountView:
+class GatewayAccountView(Struct, frozen=True):
     """An account as another cluster sees it: how it is told of interest, what it declined, what it wants."""
 
     number: int

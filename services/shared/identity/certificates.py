@@ -9,9 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from msgspec import Struct
+
 from services.shared.identity.distinguished_names import ATTRIBUTE_TYPES, DistinguishedName
 from services.shared.identity.errors import CertificateError
-from services.shared.records.record import record
 
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
@@ -36,8 +37,7 @@ _ORDER: Final = (
 _SINGLE: Final = frozenset({"2.5.4.3", "2.5.4.5"})
 
 
-@record
-class PeerCertificate:
+class PeerCertificate(Struct, frozen=True, kw_only=True):
     """What a certificate says about its owner.
 
     Candidates for certificate mapping, in the order they are tried: `emails`, `dns_names`, `uris`, `name`,

@@ -11,9 +11,10 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final, NoReturn, TypeVar
 
+from msgspec import Struct
+
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import KeyKind, decode_raw_url, is_public, verify
-from services.shared.records.record import record
 from services.shared.wire.quote import quote
 
 T = TypeVar("T")
@@ -45,8 +46,7 @@ _V1_MEMBERS: Final = ("type", "tags", "issuer_account")
 _TYPES: Final = {str: "a text", int: "a whole number", bool: "true or false", list: "a list", dict: "an object"}
 
 
-@record
-class Claims:
+class Claims(Struct, frozen=True, kw_only=True):
     """One JWT. Times are in seconds since 1970; `nats` has the members that depend on what it is about.
 
     `payload` is everything that was signed, in order.

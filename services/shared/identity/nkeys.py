@@ -12,8 +12,10 @@ import binascii
 from enum import IntEnum
 from typing import Final, Protocol
 
+from msgspec import Struct
+
 from services.shared.identity.errors import NkeyError
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 
 RAW_BYTES: Final = 32
 SIGNATURE_BYTES: Final = 64
@@ -43,20 +45,20 @@ class KeyKind(IntEnum):
         return base64.b32encode(bytes((self, 0, 0, 0, 0))).decode()[0]
 
 
-@record
-class PublicKey:
+class PublicKey(Struct, frozen=True, kw_only=True):
     """A public key taken apart."""
 
     kind: KeyKind
     raw: bytes
 
 
-@record
-class Seed:
+class Seed(Struct, frozen=True, kw_only=True):
     """A seed taken apart. Its secret half stays out of `repr`."""
 
     kind: KeyKind
-    raw: bytes = field(repr=False)
+    raw: bytes
+
+    __repr__ = repr_without("raw")
 
 
 def encode_public(key: PublicKey) -> str:

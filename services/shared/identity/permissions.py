@@ -8,15 +8,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 RESPONSES_MAX_DEFAULT: Final = 1
 RESPONSES_EXPIRES_NS_DEFAULT: Final = 120_000_000_000
 UNLIMITED: Final = -1
 
 
-@record
-class SubjectPermission:
+class SubjectPermission(Struct, frozen=True, kw_only=True):
     """One direction: `allow` of None means everything; `deny` is taken away from it.
 
     Entries are subjects with wildcards; subscribe entries may be `"subject queue"`.
@@ -26,16 +25,14 @@ class SubjectPermission:
     deny: tuple[str, ...] = ()
 
 
-@record
-class ResponsePermission:
+class ResponsePermission(Struct, frozen=True, kw_only=True):
     """Replies that a user may publish to subjects it was asked on. Negative values mean unlimited."""
 
     max_msgs: int = RESPONSES_MAX_DEFAULT
     expires_ns: int = RESPONSES_EXPIRES_NS_DEFAULT
 
 
-@record
-class Permissions:
+class Permissions(Struct, frozen=True, kw_only=True):
     """Everything a user may do on subjects; None in a direction means no restriction there."""
 
     publish: SubjectPermission | None = None

@@ -10,6 +10,8 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_address, ip_network
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.identity.claims import member, objects, texts
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.permissions import (
@@ -20,7 +22,6 @@ from services.shared.identity.permissions import (
     ResponsePermission,
     SubjectPermission,
 )
-from services.shared.records.record import record
 from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.quote import quote
 
@@ -32,16 +33,14 @@ _MEMBERS: Final = (
 )  # fmt: skip
 
 
-@record
-class TimeRange:
+class TimeRange(Struct, frozen=True, kw_only=True):
     """A part of each day, in seconds from midnight; one that ends before it starts ends on the next day."""
 
     start_s: int
     end_s: int
 
 
-@record
-class UserRights:
+class UserRights(Struct, frozen=True, kw_only=True):
     """What a user may do, from where, and when. Empty tuples limit nothing; -1 is unlimited."""
 
     permissions: Permissions | None = None

@@ -14,7 +14,10 @@ from typing import Final
 import msgspec
 
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import Event, Forwarding
+from services.shared.engine.events import (
+    Delivery,
+)
+from services.shared.engine.forwarding import Forwarding
 from services.shared.runtime.control import ControlChannel, PutInForce, ReloadOutcome
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.wire import internal_subjects as subjects
@@ -49,9 +52,9 @@ class AccountRelay:
         """Asks the resolver for an account that a client is waiting for."""
         self._publish(subjects.ACCOUNT_LOOKUP.encode(), account.encode())
 
-    def take(self, event: Event) -> bool:
+    def take(self, event: Delivery) -> bool:
         """Handles a `deliver` event; false if it is not from the resolver."""
-        _, tag, _, _, _, reply, _, body = event
+        tag, reply, body = event.tag, event.reply, event.data
         if tag == _UP_TAG:
             self.synchronize()
         elif tag == _DONE_TAG:

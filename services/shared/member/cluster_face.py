@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import record
 
 if TYPE_CHECKING:
     from services.shared.config.options.cluster import ClusterOptions
 
 
-@record
-class Face:
+class Face(Struct, frozen=True, kw_only=True):
     """`urls` are those of the other servers, None before the first was heard of.
 
     `leaf_urls` are for leaf nodes. `leaving`: our own are not told any more.

@@ -8,7 +8,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, TypeAlias
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.times import rfc3339
 
 CLIENT_CONNECT: Final = "io.nats.server.advisory.v1.client_connect"
@@ -21,8 +23,7 @@ SHUTDOWN_OF_ALL: Final = "$SYS.SERVER.*.SHUTDOWN"
 Block: TypeAlias = Mapping[str, Any]
 
 
-@record
-class AccountSubjects:
+class AccountSubjects(Struct, frozen=True, kw_only=True):
     """Where events about one account are told; `conns` are two subjects, the old one first."""
 
     connect: bytes
@@ -42,8 +43,7 @@ def account_subjects(account: str) -> AccountSubjects:
     )
 
 
-@record
-class ServerSubjects:
+class ServerSubjects(Struct, frozen=True, kw_only=True):
     """Where events about one server are told."""
 
     statsz: bytes
@@ -63,8 +63,7 @@ def server_subjects(server_id: str) -> ServerSubjects:
     )
 
 
-@record
-class Who:
+class Who(Struct, frozen=True, kw_only=True):
     """A connection that an event is about. Times are wall-clock nanoseconds; 0 and empty members are left out.
 
     `issuer` is the account of a client that came by a key; `kind` is `Client` or `Leafnode`.
@@ -80,12 +79,14 @@ class Who:
     lang: str = ""
     version: str = ""
     rtt_ns: int = 0
-    jwt: str = field(default="", repr=False)
+    jwt: str = ""
     issuer: str = ""
     tags: tuple[str, ...] = ()
     kind: str = "Client"
     client_type: str = ""
     nonce: str = ""
+
+    __repr__ = repr_without("jwt")
 
     def block(self, *, stopped_ns: int = 0) -> dict[str, Any]:
         """The block about the connection; `stopped_ns` is when it ended, if it did."""
@@ -111,8 +112,7 @@ class Who:
         return {name: member for name, member in members.items() if member}
 
 
-@record
-class Ended:
+class Ended(Struct, frozen=True, kw_only=True):
     """The end of a connection. `sent` is what it published, `received` what it got: messages and bytes."""
 
     who: Who

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.config.options.node import Options
 from services.shared.member.cluster_face import shown_cluster
-from services.shared.records.record import record
 from services.shared.runtime.role_plan import Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.times import rfc3339
@@ -23,8 +24,7 @@ JETSTREAM_FLAGS: Final = 1
 """Of a server that keeps streams."""
 
 
-@record
-class ServerInfo:
+class ServerInfo(Struct, frozen=True, kw_only=True):
     """What a server says of itself. `cluster` and `domain` are empty where there is none; `flags` see 8.2."""
 
     name: str

@@ -10,9 +10,10 @@ from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from typing import Any, Final, TypeAlias
 
+from msgspec import Struct, field
+
 from services.shared.member.request_options import FILTERS, OptionsError, concerns, read_options
 from services.shared.member.server_info import ServerInfo
-from services.shared.records.record import field, record
 from services.shared.runtime.garbage import later
 from services.shared.wire.json_text import compact, compact_long
 
@@ -25,8 +26,7 @@ class EndpointError(Exception):
     """An endpoint refuses; the text is the description of the error."""
 
 
-@record
-class Asker:
+class Asker(Struct, frozen=True, kw_only=True):
     """Who asks: by which connection, for which account (where the subject names one), and whether as a role of this node.
 
     `reply` is where the answer goes, in the account numbered `number`.
@@ -42,8 +42,7 @@ class Asker:
 ANYBODY: Final = Asker()
 
 
-@record
-class Request:
+class Request(Struct, frozen=True, kw_only=True):
     """One request, read."""
 
     options: Mapping[str, Any]
@@ -57,8 +56,7 @@ Answer: TypeAlias = Callable[[Request], Any]
 """The data of an answer; None for silence. Raises EndpointError."""
 
 
-@record(kw_only=False)
-class Endpoint:
+class Endpoint(Struct, frozen=True):
     """One thing that can be asked for.
 
     `members` are its options beside the filters, with their Go types; `kind` is what error texts call them. `wrapper`

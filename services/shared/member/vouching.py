@@ -4,14 +4,14 @@
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.distinguished_names import parse_name, same_relative_names
 from services.shared.identity.errors import NameSyntaxError
-from services.shared.records.record import record
 
 
-@record
-class Vouching:
+class Vouching(Struct, frozen=True, kw_only=True):
     """A server may join whose certificate names `user`, or has one of `hosts` among its DNS names.
 
     Empty ones let nobody in.

@@ -9,7 +9,7 @@ import gzip
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, TypeAlias
 
-from services.shared.records.record import field, record
+from msgspec import Struct, field
 
 Function: TypeAlias = tuple[str, str, int]
 """Name, file, and the line that was running; the last two may be empty and 0."""
@@ -21,8 +21,7 @@ Kind: TypeAlias = tuple[str, str]
 COMPRESSION: Final = 1
 
 
-@record
-class Sample:
+class Sample(Struct, frozen=True, kw_only=True):
     """One stack, the innermost place first, with a value for each kind; `labels` are shown beside it."""
 
     stack: Sequence[Place]
@@ -30,8 +29,7 @@ class Sample:
     labels: Mapping[str, str] = field(default_factory=dict)
 
 
-@record
-class Profile:
+class Profile(Struct, frozen=True, kw_only=True):
     """A whole profile. `period` is how much of `kinds[-1]` lies between two samples, 0 where nothing was sampled."""
 
     kinds: tuple[Kind, ...]

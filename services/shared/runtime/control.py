@@ -15,8 +15,9 @@ from collections.abc import Callable, Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct, field
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import field, record
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Level
 
@@ -29,27 +30,23 @@ READ_BYTES: Final = 65_536
 LENGTH_BYTES: Final = 4
 
 
-@record
-class Start:
+class Start(Struct, frozen=True, kw_only=True):
     """Supervisor: what the role is to do. Comes first, with the sockets beside it (`plan_transfer`)."""
 
     plan: RolePlan
 
 
-@record
-class Stop:
+class Stop(Struct, frozen=True, kw_only=True):
     """Supervisor: end now, politely; the process is killed after `grace_ns`."""
 
     grace_ns: int
 
 
-@record
-class LameDuck:
+class LameDuck(Struct, frozen=True, kw_only=True):
     """Supervisor: close your client listeners, move clients away, then send `Finished` (operations 4.4)."""
 
 
-@record
-class Reload:
+class Reload(Struct, frozen=True, kw_only=True):
     """Supervisor: these options are in force, and files are to be read again (operations 4.2), unless `only_accounts`
     have changed."""
 
@@ -58,16 +55,14 @@ class Reload:
     only_accounts: bool = False
 
 
-@record
-class ChangeAccounts:
+class ChangeAccounts(Struct, frozen=True, kw_only=True):
     """Supervisor: these changes are in force, and nothing else has changed. Answered as a `Reload`."""
 
     changes: AccountChanges
     loaded_at_ns: int
 
 
-@record
-class ReloadOutcome:
+class ReloadOutcome(Struct, frozen=True, kw_only=True):
     """Supervisor: the answer to `AskReload` and `PutInForce`. `error` is empty when the new options are in force in
     every role."""
 
@@ -75,78 +70,67 @@ class ReloadOutcome:
     error: str = ""
 
 
-@record
-class StreamsReady:
+class StreamsReady(Struct, frozen=True, kw_only=True):
     """Supervisor: the role that keeps the node's streams serves. For routers."""
 
 
-@record
-class Ready:
+class Ready(Struct, frozen=True, kw_only=True):
     """Role: it truly serves. `ports` names the ports it opened itself, beside those it was given."""
 
     ports: Mapping[str, int] = field(default_factory=dict)
 
 
-@record
-class LogLine:
+class LogLine(Struct, frozen=True, kw_only=True):
     """Role: a line for the log."""
 
     level: Level
     text: str
 
 
-@record
-class LinesDropped:
+class LinesDropped(Struct, frozen=True, kw_only=True):
     """Role: so many lines were lost here because the channel was full."""
 
     count: int
 
 
-@record
-class AskReload:
+class AskReload(Struct, frozen=True, kw_only=True):
     """Role: a request over the network wants the configuration file read again."""
 
     ask_id: int
 
 
-@record
-class PutInForce:
+class PutInForce(Struct, frozen=True, kw_only=True):
     """Resolver: JWTs by account that are to be in force; an empty one takes its account away."""
 
     ask_id: int
     tokens: Mapping[str, str]
 
 
-@record
-class SeekAccount:
+class SeekAccount(Struct, frozen=True, kw_only=True):
     """Router: somebody waits for an account that is not in force. The supervisor passes it on to the resolver."""
 
     account: str
 
 
-@record
-class AccountSought:
+class AccountSought(Struct, frozen=True, kw_only=True):
     """Resolver: the search is over. The supervisor passes it on to routers; where the account was found it is in force."""
 
     account: str
 
 
-@record
-class TookOver:
+class TookOver(Struct, frozen=True, kw_only=True):
     """Role: the options of the `Reload` of that time are in force here, or were refused with a line in the log."""
 
     loaded_at_ns: int
 
 
-@record
-class Failed:
+class Failed(Struct, frozen=True, kw_only=True):
     """Role: it can't start, and trying again would not help. The node ends with this text as an `[FTL]` line."""
 
     text: str
 
 
-@record
-class Finished:
+class Finished(Struct, frozen=True, kw_only=True):
     """Role: lame duck mode is over, no client is left; the node may end."""
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import socket
 from typing import Final
 
-from services.shared.records.record import replace
+from msgspec.structs import replace
+
 from services.shared.runtime.link_passing import RENDEZVOUS, send_link
 from services.shared.runtime.role_plan import RolePlan
 from services.shared.telemetry.log import Logger

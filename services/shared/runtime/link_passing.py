@@ -11,7 +11,7 @@ import os
 import socket
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 RENDEZVOUS: Final = "link"
 """The name of the rendezvous among the sockets of a role's plan."""
@@ -20,8 +20,7 @@ _SEND_BUFFER_BYTES: Final = 4 << 20
 """What is asked for. The kernel caps it at `net.core.wmem_max`."""
 
 
-@record
-class PassedLink:
+class PassedLink(Struct, frozen=True, kw_only=True):
     """The router's end of a link, as a non-blocking descriptor, and the role at the other end."""
 
     role: str

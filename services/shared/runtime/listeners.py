@@ -14,7 +14,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 BACKLOG_CONNECTIONS: Final = 4_096
 """The kernel cuts it to net.core.somaxconn."""
@@ -29,8 +29,7 @@ class ListenError(Exception):
     """The address can't be listened on; the text is nats-server's (`listen tcp H:P: bind: ...`)."""
 
 
-@record
-class Listener:
+class Listener(Struct, frozen=True, kw_only=True):
     """An open listening socket. `host` is the text of the configuration, `port` the real one."""
 
     name: str
@@ -45,8 +44,7 @@ def join_host_port(host: str, port: int) -> str:
     return f"[{host}]:{port}" if ":" in host and not host.startswith("[") else f"{host}:{port}"
 
 
-@record
-class Manner:
+class Manner(Struct, frozen=True, kw_only=True):
     """How a socket is opened. `shared`: those opened later with the same port get a part of its connections each.
 
     `late`: the port is taken, but connections are refused until `start_listening`.

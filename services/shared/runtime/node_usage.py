@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 SUPERVISOR: Final = "supervisor"
 _ROLE_NAMES: Final = "nf-"
@@ -14,8 +14,7 @@ _USER_TICKS, _SYSTEM_TICKS, _START_TICKS, _RESIDENT_PAGES = 13, 14, 21, 23
 """Fields of /proc/PID/stat counted from 0 (proc(5))."""
 
 
-@record
-class RoleUsage:
+class RoleUsage(Struct, frozen=True, kw_only=True):
     """What the process of one role takes. `started_s` is wall time."""
 
     role: str

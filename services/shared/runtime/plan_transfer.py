@@ -10,7 +10,8 @@ import os
 import socket
 from typing import Final
 
-from services.shared.records.record import replace
+from msgspec.structs import replace
+
 from services.shared.runtime.control import (
     FRAME_BYTES_MAX,
     LENGTH_BYTES,

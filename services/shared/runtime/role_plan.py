@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from msgspec import Struct, field
+
 from services.shared.config.options.node import Options
-from services.shared.records.record import field, record
 
 ROUTER_ROLE: Final = "router"
 JETSTREAM_ROLE: Final = "jetstream_node"
@@ -27,8 +28,7 @@ MONITORING_LISTENER: Final = "monitoring"
 PROFILE_LISTENER: Final = "profile"
 
 
-@record
-class Identity:
+class Identity(Struct, frozen=True, kw_only=True):
     """Who this node is, made afresh at every start of the supervisor, kept over restarts of a role.
 
     `server_id` is a public nkey of type N, `xkey` a public curve key; the seeds are the private halves, as text. All roles
@@ -45,8 +45,7 @@ class Identity:
         return f"Identity(server_id={self.server_id!r}, server_name={self.server_name!r})"
 
 
-@record
-class RolePlan:
+class RolePlan(Struct, frozen=True, kw_only=True):
     """One start of one role.
 
     `sockets` maps a listener's name (`nats`, `websocket`, `cluster`, `gateway`, `leafnodes`, `monitoring`, `profile`) to the

@@ -18,7 +18,8 @@ import socket
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.shared.runtime import garbage
 from services.shared.runtime.process_end import end_process, flush_output
 
@@ -29,8 +30,7 @@ EXIT_CRASHED: Final = 70
 _IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPIPE)
 
 
-@record
-class ForkedRole:
+class ForkedRole(Struct, frozen=True, kw_only=True):
     """A role's process before it has its plan. The parent owns both descriptors.
 
     `control` is the parent's end of the control channel, `output` where the role's standard output and error arrive.

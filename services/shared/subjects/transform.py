@@ -14,7 +14,8 @@ from functools import cache
 from itertools import count
 from typing import Final, Protocol
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.shared.subjects.tokens import FORBIDDEN, has_full_wildcard, is_valid_subject, wildcard_count
 from services.shared.wire.quote import quote
 
@@ -28,8 +29,7 @@ _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _ASCII_SPACE: Final = " \t\n\r\f\v"
 
 
-@record(kw_only=False)
-class _Function:
+class _Function(Struct, frozen=True):
     """A function of destinations; every word of its name may begin with a capital."""
 
     words: str

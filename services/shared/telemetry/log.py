@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 Level = Literal["INF", "DBG", "WRN", "ERR", "FTL", "TRC"]
 
@@ -31,8 +31,7 @@ _CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F
 }
 
 
-@record
-class LineStyle:
+class LineStyle(Struct, frozen=True, kw_only=True):
     """How the log of one node looks. `pid` is the supervisor's, in every line of every role."""
 
     pid: int

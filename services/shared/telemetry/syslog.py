@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from typing import Final, Literal
 from urllib.parse import urlsplit
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.shared.telemetry.log import Level, one_line
 
 LOCAL_PATHS: Final = ("/dev/log", "/var/run/syslog", "/var/run/log")
@@ -24,8 +25,7 @@ class SyslogUrlError(ValueError):
     """A remote syslog URL that names no transport we know."""
 
 
-@record
-class SyslogTarget:
+class SyslogTarget(Struct, frozen=True, kw_only=True):
     """Where remote syslog goes: a network (`udp`, `tcp`) with host and port, or a Unix socket's path."""
 
     network: Literal["udp", "tcp", "unix", "unixgram"]

@@ -13,7 +13,7 @@ from nats.aio.client import Client
 from services.jetstream_node.api.import_call import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
 from services.jetstream_node.configs import Config
-from services.jetstream_node.refusals import UNAVAILABLE
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError
 
 T = TypeVar("T")
@@ -21,9 +21,6 @@ REQUEST_TIMEOUT_S: Final = 10.0
 RETRY_FOR_S: Final = 30.0
 RETRY_PAUSE_S: Final = 0.25
 FRAGMENT_OVERHEAD_BYTES: Final = 512
-CONSUMER_NOT_FOUND: Final = 10014
-MESSAGE_NOT_FOUND: Final = 10037
-STREAM_NOT_FOUND: Final = 10059
 
 
 class ApiError(CommandError):
@@ -139,7 +136,7 @@ class JetStream:
     async def consumers(self, stream: str) -> list[ConsumerInfo]:
         """A stream's consumers, without the internal ones of mirrors and sources."""
         found = [
-            await self.find(ConsumerInfo, f"CONSUMER.INFO.{stream}.{name}", missing=CONSUMER_NOT_FOUND)
+            await self.find(ConsumerInfo, f"CONSUMER.INFO.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
             for name in await self.names(f"CONSUMER.NAMES.{stream}")
         ]
         return [each for each in found if each and not each.config.get("direct") and not each.config.get("sourcing")]
@@ -162,7 +159,7 @@ class JetStream:
         try:
             await self._request(f"STREAM.IMPORT.{self.client.new_inbox().rpartition('.')[2]}", b"")
         except ApiError as error:
-            if error.err_code != STREAM_NOT_FOUND:
+            if error.err_code != ErrorCode.STREAM_NOT_FOUND:
                 raise CommandError(f"--to must be a natsfleet server that accepts imports ({error})") from None
 
     async def check_enabled(self) -> None:
@@ -173,7 +170,7 @@ class JetStream:
         try:
             reply = await self.client.request(self._prefix + endpoint, body, REQUEST_TIMEOUT_S)
         except nats.errors.Error as error:
-            raise ApiError(f"JetStream on the {self.side} did not answer {endpoint}: {error}", UNAVAILABLE) from None
+            raise ApiError(f"JetStream on the {self.side} did not answer {endpoint}: {error}", ErrorCode.UNAVAILABLE) from None
         if (refusal := msgspec.json.decode(reply.data, type=_Response).error) is not None:
             raise ApiError(f"the {self.side} refused {endpoint}: {refusal.description}", refusal.err_code)
         return reply.data
@@ -186,6 +183,6 @@ async def _retried(request: Callable[[], Awaitable[bytes]]) -> bytes:
         try:
             return await request()
         except ApiError as error:
-            if error.err_code != UNAVAILABLE or clock() > deadline:
+            if error.err_code != ErrorCode.UNAVAILABLE or clock() > deadline:
                 raise
         await asyncio.sleep(RETRY_PAUSE_S)

@@ -18,8 +18,9 @@ import nats.errors
 from services.jetstream_node.backup.archive import END, entry
 from services.jetstream_node.backup.consumers import SavedConsumer
 from services.jetstream_node.backup.reader import BATCH_BYTES, Batch, StreamBounds, batches, open_backup
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError, progress
-from services.tools.migrate.api import MESSAGE_NOT_FOUND, JetStream, StreamInfo
+from services.tools.migrate.api import JetStream, StreamInfo
 
 CHUNK_TIMEOUT_S: Final = 30.0
 PROGRESS_S: Final = 2.0
@@ -124,7 +125,7 @@ async def _snapshot(
 async def _get_each(js: JetStream, stream: StreamInfo, file: IO[bytes], *, after: int) -> None:
     async def get(seq: int) -> _GetResponse | None:
         request = {"seq": seq, "next_by_subj": ">"}
-        return await js.find(_GetResponse, f"STREAM.MSG.GET.{stream.name}", request, missing=MESSAGE_NOT_FOUND)
+        return await js.find(_GetResponse, f"STREAM.MSG.GET.{stream.name}", request, missing=ErrorCode.MESSAGE_NOT_FOUND)
 
     window = min(max(GET_WINDOW_BYTES // js.client.max_payload, 1), GETS_AT_ONCE)
     after, last = max(after, stream.state.first_seq - 1), stream.state.last_seq

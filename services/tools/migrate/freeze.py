@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import progress
-from services.tools.migrate.api import CONSUMER_NOT_FOUND, STREAM_NOT_FOUND, JetStream
+from services.tools.migrate.api import JetStream
 from services.tools.migrate.journal import StreamRecord
 
 FROZEN_PREFIX: Final = "_MIGRATED."
@@ -41,7 +42,7 @@ async def stop_publishes(source: JetStream, streams: Mapping[str, StreamRecord])
 async def resume(source: JetStream, streams: Mapping[str, StreamRecord]) -> None:
     """Undoes both, as far as they got."""
     for name, record in streams.items():
-        if await source.find(object, f"STREAM.INFO.{name}", missing=STREAM_NOT_FOUND) is None:
+        if await source.find(object, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND) is None:
             continue
         if _takes_publishes(record):
             await source.call(f"STREAM.UPDATE.{name}", record.config)
@@ -56,4 +57,4 @@ def _takes_publishes(record: StreamRecord) -> bool:
 async def _pause(source: JetStream, stream: str, consumer: str, until: str | None) -> None:
     if source.is_at_least(_PAUSE_RELEASE):
         request = {"pause_until": until} if until else None
-        await source.find(object, f"CONSUMER.PAUSE.{stream}.{consumer}", request, missing=CONSUMER_NOT_FOUND)
+        await source.find(object, f"CONSUMER.PAUSE.{stream}.{consumer}", request, missing=ErrorCode.CONSUMER_NOT_FOUND)

@@ -10,9 +10,10 @@ from typing import Final, NamedTuple
 from services.jetstream_node.api.import_call import ImportBatch
 from services.jetstream_node.configs import Config
 from services.jetstream_node.streams.staging import STAGED_KEY, is_staged
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError, progress
 from services.tools.migrate import freeze
-from services.tools.migrate.api import STREAM_NOT_FOUND, JetStream, StreamInfo, StreamState
+from services.tools.migrate.api import JetStream, StreamInfo, StreamState
 from services.tools.migrate.journal import Journal, StreamRecord
 from services.tools.migrate.replica import consumer_states, copy_consumers, copy_messages
 from services.tools.migrate.verify import verify
@@ -86,7 +87,7 @@ class Migration:
         """The URLs do not tell accounts apart."""
         streams = self._journal.streams
         found = [
-            await self._source.find(StreamInfo, f"STREAM.INFO.{name}", missing=STREAM_NOT_FOUND) for name in streams
+            await self._source.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND) for name in streams
         ]
         is_same_account = any(each and each.created == streams[each.name].created for each in found)
         if not is_same_account or not set(self._settings.streams) <= streams.keys():
@@ -157,7 +158,7 @@ class Migration:
         return kept | {"num_replicas": self._settings.replicas or config["num_replicas"]}
 
     async def _staged(self, name: str) -> StreamInfo | None:
-        return await self._target.find(StreamInfo, f"STREAM.INFO.{name}", missing=STREAM_NOT_FOUND)
+        return await self._target.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
 
     async def _discard(self, name: str) -> None:
         record, staged = self._journal.streams.pop(name), await self._staged(name)

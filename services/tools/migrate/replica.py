@@ -10,8 +10,9 @@ from services.jetstream_node.backup.archive import entry
 from services.jetstream_node.backup.consumers import ConsumerState, SequencePair
 from services.jetstream_node.configs import Config
 from services.shared.engine.archives import SequenceRange
+from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import progress
-from services.tools.migrate.api import CONSUMER_NOT_FOUND, ConsumerInfo, JetStream, StreamInfo, StreamState
+from services.tools.migrate.api import ConsumerInfo, JetStream, StreamInfo, StreamState
 from services.tools.migrate.download import Meter, messages, saved_consumers
 
 DELETED_LIST_MAX: Final = 1_000_000
@@ -61,7 +62,7 @@ def ranges(sequences: Iterable[int]) -> list[SequenceRange]:
 async def copy_consumers(target: JetStream, stream: str, configs: Mapping[str, Config]) -> None:
     """Gives the staged stream exactly these consumers, each newly created."""
     for name in await target.names(f"CONSUMER.NAMES.{stream}"):
-        await target.find(object, f"CONSUMER.DELETE.{stream}.{name}", missing=CONSUMER_NOT_FOUND)
+        await target.find(object, f"CONSUMER.DELETE.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
     for name, config in configs.items():
         # natsfleet replicates a consumer with its stream.
         await target.call(

@@ -22,6 +22,7 @@ from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
+from services.shared.engine.events import Delivery
 from services.shared.member.accounts import GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, AccountNumbers
 from services.shared.runtime.role_plan import Identity
 from services.shared.telemetry.log import Logger
@@ -126,7 +127,7 @@ class Node:
             await nursery.start(parts.hosting.run, self.thread.groups)
             await trio.sleep_forever()
 
-    def hear(self, tag: int, event: tuple[Any, ...]) -> None:
+    def hear(self, tag: int, event: Delivery) -> None:
         """A message has come."""
         parts = self.parts
         for first, receiver in ((ASK_TAG, parts.colleagues), (HELLO_TAG, parts.nodes), (ANSWER_TAG, parts.answers)):

@@ -8,10 +8,19 @@ import random
 from collections.abc import Sequence
 from typing import Any
 
-from services.shared.engine.streams import GROUP_BITS, PUBLISH, StreamEvent, Who
+from services.shared.engine.stream_events import (
+    MembershipChanged,
+    MetaEntryCommitted,
+    MetaSnapshotReceived,
+    RequestCompleted,
+    RequestFailure,
+    RoleChanged,
+    StreamEvent,
+)
+from services.shared.engine.streams import GROUP_BITS, PUBLISH, Who
 from tests.property.meta.groups import META, Group, Groups, Peer
 
-UNAVAILABLE = (503, 10008, "JetStream system temporarily unavailable")
+UNAVAILABLE = RequestFailure(503, 10008, "JetStream system temporarily unavailable")
 STATE = {"messages": 0, "bytes": 0, "first_seq": 0, "last_seq": 0, "consumer_count": 0}
 Subscription = tuple[int, str, str, int]
 
@@ -46,15 +55,15 @@ class SimulatedThread:
 
     # Events.
 
-    def _put(self, *event: Any) -> None:
+    def _put(self, event: StreamEvent) -> None:
         self._events.append(event)
         os.eventfd_write(self.events_fd, 1)
 
     def _answer(self, ticket: int, answer: Any) -> None:
-        self._put("answer", ticket, json.dumps(answer), None)
+        self._put(RequestCompleted(ticket, json.dumps(answer), None))
 
     def _refuse(self, ticket: int) -> None:
-        self._put("answer", ticket, None, UNAVAILABLE)
+        self._put(RequestCompleted(ticket, None, UNAVAILABLE))
 
     def events(self, *, at_most: int) -> list[StreamEvent]:
         taken, self._events = self._events[:at_most], self._events[at_most:]
@@ -79,9 +88,9 @@ class SimulatedThread:
             self._roles[number], self._terms[number] = role, group.terms
             if number == META and role[0] != "leader":
                 self._give_up()
-            self._put("role", number, *role, group.terms)
+            self._put(RoleChanged(number, *role, group.terms))
         if through is not None and group.leader == self.me[0]:
-            self._put("members", number, through, sorted(group.nodes))
+            self._put(MembershipChanged(number, through, sorted(group.nodes)))
 
     def _notices(self, number: int, known: tuple[str, int] | None, now: float) -> bool:
         """Who led may believe so for a while."""
@@ -105,10 +114,10 @@ class SimulatedThread:
             index, state = self._groups.state
             if index > self._told:
                 self._told = -1  # until that is stored
-                self._put("meta_state", index, state)
+                self._put(MetaSnapshotReceived(index, state))
             return
         for index in range(self._told + 1, min(position, len(group.log)) + 1):
-            self._put("meta", index, group.log[index - 1])
+            self._put(MetaEntryCommitted(index, group.log[index - 1]))
             self._asked.pop(group.log[index - 1], None)
             self._told = index
 

@@ -24,6 +24,7 @@ import trio.testing
 from services.jetstream_node import api_loop, leaders_loop
 from services.jetstream_node.meta import list_loop
 from services.jetstream_node.nodes import nodes_loop
+from services.shared.engine.events import Delivery
 from services.shared.subjects.tokens import overlap
 from tests.property.meta.groups import META, BrokenPromiseError, Groups
 from tests.property.meta.node import Node
@@ -79,7 +80,7 @@ class Letter:
     to: int = field(compare=False)
     thread: Any = field(compare=False)
     tag: int = field(compare=False)
-    event: tuple[Any, ...] = field(compare=False)
+    event: Delivery = field(compare=False)
 
 
 class World:
@@ -138,7 +139,7 @@ class World:
                     way = sender, number
                     at = max(trio.current_time() + self.dice.uniform(0.0005, 0.02), self._latest.get(way, 0.0))
                     self._latest[way] = at
-                    event = ("deliver", tag, account, 0, subject, reply, 0, body)
+                    event = Delivery(tag, account, 0, subject, reply, 0, body)
                     letter = Letter(at, next(self._numbers), number, node.thread, tag, event)
                     heapq.heappush(self._letters, letter)
                     break

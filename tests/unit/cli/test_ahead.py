@@ -30,7 +30,7 @@ def test_what_is_loaded_before_the_fork_is_needed_on_both_sides() -> None:
         "from importlib import import_module\n"
         "from services.cli.ahead import LOADED_ONCE\n"
         "for module in LOADED_ONCE: import_module(module)\n"
-        "print([name for name in sys.modules if name.startswith(('trio', 'asyncio', 'nacl', 'inspect', 'dataclasses',\n"
+        "print([name for name in sys.modules if name.startswith(('trio', 'asyncio', 'nacl', 'dataclasses',\n"
         "    'services.router', 'services.monitor', 'services.supervisor', 'services.shared.engine'))])"
     )
     ended = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)

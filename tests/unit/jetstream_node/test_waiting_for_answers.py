@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from services.jetstream_node.answers_loop import Answers
+from services.shared.engine.events import Delivery
 
 LONG_S = 4.0
 
@@ -18,7 +19,7 @@ async def test_answers_are_waited_for_as_long_as_somebody_may_give_them(autojump
 
     def publish(messages: Sequence[Any]) -> None:
         for _, _, reply, _, body in messages:
-            answers.take(("deliver", 0, 0, 0, reply, b"", 0, b"one to " + body))
+            answers.take(Delivery(0, 0, 0, reply, b"", 0, b"one to " + body))
 
     answers, begun = Answers(keeping, publish=publish), trio.current_time()
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from services.router.audience import Audience
 from services.shared.config.options.node import Options
 from services.shared.engine.manual import ManualForwarding
 from services.shared.member.engine_limits import engine_limits
-from services.shared.records.record import replace
 from tests.unit.router.test_system_events import SYSTEM, Router
 
 

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from services.router.closed_ring import SUBSCRIPTIONS_MAX, Closed, ClosedRing
+from services.shared.engine.events import FinalStats
+from services.shared.engine.views import SubscriptionView, Traffic
 from services.shared.wire.close_reasons import CloseReason
 
 
 def closed(cid: int, *, subscriptions: int = 0) -> Closed:
-    subs = [(cid, 0, b"s", b"", b"1", 0, 0)] * subscriptions
+    subs = [SubscriptionView(cid, 0, b"s", b"", b"1", 0, 0)] * subscriptions
     return Closed(
         cid=cid, account=0, reason=CloseReason.CLIENT_CLOSED, stopped_ns=1, note=b"{}",
-        last=((1, 2, 3, 4), 5, 6, 7, 8, 9, 10), subscriptions=subs,
+        last=FinalStats(Traffic(1, 2, 3, 4), 5, 6, 7, 8, 9, 10), subscriptions=subs,
     )  # fmt: skip
 
 

@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from services.router.foundation import ENTROPY_BYTES, lay_foundation, role_log
 from services.router.serving_loop import Serving
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity, RolePlan
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually

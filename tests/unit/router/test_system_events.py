@@ -10,6 +10,7 @@ from services.router.closed_ring import Closed
 from services.router.own_traffic import OwnTraffic
 from services.router.system_events import Speaker, SystemEvents
 from services.shared.config.options.node import Options
+from services.shared.engine.events import Delivery
 from services.shared.engine.handover import Handover
 from services.shared.engine.manual import ManualForwarding
 from services.shared.member.accounts import AccountNumbers
@@ -180,7 +181,7 @@ def test_a_server_that_is_heard_of_first_is_told_of_this_one() -> None:
     router.listen("$SYS.SERVER.*.STATSZ")
     router.engine.feed(router.watcher, b'PUB $SYS.SERVER.OTHER.STATSZ 25\r\n{"server":{"id":"OTHER"}}\r\n')
     router.heard()
-    [event] = [event for event in router.engine.events(at_most=10) if event[0] == "deliver"]
+    [event] = [event for event in router.engine.events(at_most=10) if isinstance(event, Delivery)]
     router.events.take(event, now_ns=5)
     assert [subject for subject, _ in router.heard()] == ["$SYS.SERVER.ME.STATSZ"]
     assert router.events.known.ids() == {"OTHER"}

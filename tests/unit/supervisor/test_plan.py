@@ -1,13 +1,13 @@
 """Which roles a node has and where it listens."""
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import FleetOptions, Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import replace
 from services.supervisor.plan import ListenerSpec, PlanError, options_for_up, plan_node
 from services.supervisor.roles import ROLES
 

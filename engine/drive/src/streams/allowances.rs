@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::stream::{Refusal, Storage};
 
 /// The most bytes of streams in memory and in files; None for no limit.
@@ -99,9 +100,9 @@ impl Allowances {
     /// Why `more` bytes cannot be taken by a stream of this account.
     pub(super) fn refuse(&mut self, account: u32, storage: Storage, more: u64) -> Option<Refusal> {
         if self.of_accounts.get_mut(&account).is_some_and(|quota| quota.is_exceeded_by(storage, more)) {
-            return Some(Refusal::new(400, 10_002, "resource limits exceeded for account"));
+            return Some(Refusal::from(ErrorCode::AccountLimitsExceeded));
         }
-        self.of_server.is_exceeded_by(storage, more).then(|| Refusal::new(503, 10_023, "insufficient resources"))
+        self.of_server.is_exceeded_by(storage, more).then(|| Refusal::from(ErrorCode::InsufficientResources))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::entry::Entry;
 use natsfleet_streams::groups::{PeerId, Role};
 use natsfleet_streams::store::{MemoryBlocks, StorageFault};
@@ -76,7 +77,7 @@ impl Keeper {
         if !self.streams.contains_key(&group) {
             if let Err(damage) = self.load_stream(setup, config, home) {
                 let code = if matches!(damage, Damage::Storage(_)) { 503 } else { 500 };
-                return self.answer(ticket, Err(Refusal::new(code, 10_049, damage.to_string())));
+                return self.answer(ticket, Err(Refusal { code, ..Refusal::new(ErrorCode::StreamCreateFailed, damage.to_string()) }));
             }
         }
         self.view(group, r#"{"consumers":{}}"#, ticket);

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_core::intake;
 use natsfleet_streams::entry::{Entry, Heard};
 use natsfleet_streams::groups::{Groups, PeerId, Settings, Turn};
@@ -301,7 +302,7 @@ impl Keeper {
                     }
                 }
                 // The source sees the gap and asks for these messages again.
-                Some(What::Copy) if self.refusal(group, run.len() as u64).is_some_and(|no| no.err_code == 10_077) => {}
+                Some(What::Copy) if self.refusal(group, run.len() as u64).is_some_and(|no| no.is(ErrorCode::StoreFailed)) => {}
                 Some(what) => {
                     let Some(hosted) = self.streams.get_mut(&group) else { continue };
                     for record in intake::records(run) {
@@ -357,7 +358,7 @@ impl Keeper {
         }
         fault
             .or_else(|| (!has_room || lacks_quorum).then(|| DISK_FULL.into()))
-            .map(|why| Refusal::new(503, 10_077, why))
+            .map(|why| Refusal::new(ErrorCode::StoreFailed, why))
     }
 
     fn refuse(&mut self, group: u32, run: &[u8], refusal: &Refusal) {

@@ -1,5 +1,6 @@
 //! What the control plane asks about health and recovery, and what it is told of them.
 
+use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::groups::Unhealthy;
 use natsfleet_streams::stream::Refusal;
 use serde::Deserialize;
@@ -29,7 +30,7 @@ impl Keeper {
     pub(super) fn operate(&mut self, text: &str, ticket: u64) {
         let operation = serde_json::from_str(text).map_err(|error| error.to_string());
         let result = operation.and_then(|operation| self.carry_out(operation));
-        self.answer(ticket, result.map(|answer| answer.to_string()).map_err(|why| Refusal::new(503, 10_077, why)));
+        self.answer(ticket, result.map(|answer| answer.to_string()).map_err(|why| Refusal::new(ErrorCode::StoreFailed, why)));
     }
 
     fn carry_out(&mut self, operation: Operation) -> Result<Value, String> {

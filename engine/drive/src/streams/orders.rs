@@ -1,5 +1,6 @@
 //! What the control plane asks of a stream that is open, or of its group.
 
+use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::groups::Refused;
 use natsfleet_streams::stream::Refusal;
 use serde_json::{json, Value};
@@ -18,7 +19,7 @@ impl Keeper {
     }
 
     fn answer_unknown(&self, ticket: u64) {
-        self.answer(ticket, Err(Refusal::new(404, 10_059, "stream not found")));
+        self.answer(ticket, Err(ErrorCode::StreamNotFound.into()));
     }
 
     /// Limits what streams take.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::entry;
 use natsfleet_streams::groups::{Committed, Notice, Refused, Role, Turn};
 use natsfleet_streams::stream::{Address, Refusal};
@@ -33,7 +34,7 @@ pub(super) fn finding(notice: &Notice) -> Option<String> {
 
 /// What clients hear while a group has no leader, or another one.
 pub(super) fn unavailable() -> Refusal {
-    Refusal::new(503, 10_008, "JetStream system temporarily unavailable")
+    Refusal::from(ErrorCode::Unavailable)
 }
 
 impl Keeper {
@@ -96,7 +97,7 @@ impl Keeper {
             }
             Refused::Busy => hosted.stream.refuse_entry(&data, &unavailable(), &mut self.effects),
             Refused::Log(fault) => {
-                let refusal = Refusal::new(503, 10_077, fault.to_string());
+                let refusal = Refusal::new(ErrorCode::StoreFailed, fault.to_string());
                 hosted.stream.refuse_entry(&data, &refusal, &mut self.effects);
             }
         }

@@ -6,7 +6,6 @@ use serde_json::Value;
 /// Where a consumer starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs)] // the names are the API's
 pub enum DeliverPolicy {
     #[default]
     All,
@@ -20,7 +19,6 @@ pub enum DeliverPolicy {
 /// What has to be acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
 pub enum AckPolicy {
     #[default]
     None,
@@ -32,7 +30,6 @@ pub enum AckPolicy {
 /// How fast old messages are delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
 pub enum ReplayPolicy {
     #[default]
     Instant,
@@ -42,7 +39,6 @@ pub enum ReplayPolicy {
 /// Who of several clients of a group is served.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[allow(missing_docs)]
 pub enum PriorityPolicy {
     #[default]
     None,
@@ -54,7 +50,6 @@ pub enum PriorityPolicy {
 /// The configuration of a consumer. Times are texts as the API has them; an absent one is empty.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[allow(missing_docs)] // the names are the API's, and the reference describes them
 pub struct ConsumerConfig {
     pub durable_name: String,
     pub name: String,

@@ -393,7 +393,7 @@ fn pause_and_reset_hold_and_start_over() {
     bench.order(json!({"delete_consumer": {"name": "c"}})).unwrap();
     bench.consumer(json!({"deliver_policy": "last"}));
     let refused = bench.order(json!({"reset": {"name": "c", "seq": 2}}));
-    assert_eq!(refused, Err(Refusal::new(400, 10_204, "invalid reset: not allowed")));
+    assert_eq!(refused, Err(Refusal { code: 400, err_code: 10_204, description: "invalid reset: not allowed".into() }));
 }
 
 #[test]

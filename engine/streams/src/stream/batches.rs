@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
+use crate::error_codes::ErrorCode;
 use super::effects::Effects;
 use super::headers::{push_line, push_without, Wishes};
 use super::publish::{Admission, Earlier, Rollup, Taken};
@@ -34,9 +35,6 @@ pub(super) struct Batch {
     pub(super) heard_ns: i64,
 }
 
-fn refuse<T>(err_code: u16, text: &str) -> Result<T, Refusal> {
-    Err(Refusal::new(400, err_code, text))
-}
 
 impl<B: Blocks> Stream<B> {
     /// Takes a message that names a batch.
@@ -48,45 +46,45 @@ impl<B: Blocks> Stream<B> {
     ) -> Result<Taken, Refusal> {
         let id = wishes.batch.unwrap_or_default();
         if !self.config.allow_atomic {
-            return refuse(10_174, "atomic publish is disabled");
+            return Err(ErrorCode::AtomicDisabled.into());
         }
         if id.is_empty() || id.len() > ID_BYTES_MAX {
-            return refuse(10_179, "atomic publish batch ID is invalid");
+            return Err(ErrorCode::AtomicIdInvalid.into());
         }
         let Some(number) = wishes.batch_seq.filter(|&number| number > 0) else {
-            return refuse(10_175, "atomic publish sequence is missing");
+            return Err(ErrorCode::AtomicSequenceMissing.into());
         };
         if let Some(level) = wishes.api_level {
             let level = std::str::from_utf8(level).ok().and_then(|level| level.parse::<u64>().ok());
             if level.is_none_or(|level| level > API_LEVEL) {
                 self.abandon(id, "unsupported", out);
-                return Err(Refusal::new(412, 10_185, "JetStream minimum api level required"));
+                return Err(ErrorCode::ApiLevelRequired.into());
             }
         }
         if wishes.expected_last_msg_id.is_some() {
             self.abandon(id, "unsupported", out);
-            return refuse(10_177, "atomic publish unsupported header used: Nats-Expected-Last-Msg-Id");
+            return Err(Refusal::new(ErrorCode::AtomicHeaderUnsupported, "atomic publish unsupported header used: Nats-Expected-Last-Msg-Id"));
         }
         if number == 1 {
             if self.batches.len() >= BATCHES_MAX && !self.batches.contains_key(id) {
-                return Err(Refusal::new(429, 10_210, "atomic publish too many inflight"));
+                return Err(ErrorCode::AtomicTooManyInflight.into());
             }
             self.batches.insert(id.to_vec(), Batch::default());
         }
         let Some(batch) = self.batches.get_mut(id).filter(|batch| batch.count + 1 == number) else {
             self.abandon(id, "incomplete", out);
-            return refuse(10_176, "atomic publish batch is incomplete");
+            return Err(ErrorCode::AtomicIncomplete.into());
         };
         if number > MESSAGES_MAX {
             self.abandon(id, "large", out);
-            return refuse(10_199, "atomic publish batch is too large: 1000");
+            return Err(ErrorCode::AtomicTooLarge.into());
         }
         let keep_message = match wishes.batch_commit {
             None | Some(b"1") => true,
             Some(b"eob") => false,
             Some(_) => {
                 self.abandon(id, "unsupported", out);
-                return refuse(10_200, "atomic publish batch commit is invalid");
+                return Err(ErrorCode::AtomicCommitInvalid.into());
             }
         };
         (batch.count, batch.heard_ns) = (number, self.time_ns);
@@ -109,23 +107,23 @@ impl<B: Blocks> Stream<B> {
             let wishes = Wishes::of(heard.headers);
             let is_first = earlier.messages == 0;
             if !is_first && wishes.expected_last_seq.is_some() {
-                return refuse(10_177, "atomic publish unsupported header used: Nats-Expected-Last-Sequence");
+                return Err(Refusal::new(ErrorCode::AtomicHeaderUnsupported, "atomic publish unsupported header used: Nats-Expected-Last-Sequence"));
             }
             let seen = subjects.contains(wishes.expected_subject.unwrap_or(heard.subject));
             if seen && wishes.expected_last_subject_seq.is_some() {
-                return refuse(10_164, "wrong last sequence");
+                return Err(ErrorCode::WrongLastSequenceInBatch.into());
             }
             let Admission::Taken(admitted) = self.admit(&heard, &wishes, &earlier)? else {
-                return refuse(10_201, "atomic publish batch contains duplicate message id");
+                return Err(ErrorCode::AtomicDuplicateId.into());
             };
             if wishes.msg_id.is_some_and(|id| !ids.insert(id)) {
-                return refuse(10_201, "atomic publish batch contains duplicate message id");
+                return Err(ErrorCode::AtomicDuplicateId.into());
             }
             match admitted.rollup {
                 Some(Rollup::Subject) if subjects.contains(heard.subject) => {
-                    return Err(Refusal::new(500, 10_111, "batch rollup sub invalid"));
+                    return Err(Refusal::new(ErrorCode::RollupFailed, "batch rollup sub invalid"));
                 }
-                Some(Rollup::All) if !is_first => return Err(Refusal::new(500, 10_111, "batch rollup all invalid")),
+                Some(Rollup::All) if !is_first => return Err(Refusal::new(ErrorCode::RollupFailed, "batch rollup all invalid")),
                 _ => {}
             }
             earlier.messages += 1;
@@ -138,7 +136,7 @@ impl<B: Blocks> Stream<B> {
             last = self.store_as(&heard, terms, out);
         }
         match earlier.messages {
-            0 => refuse(10_176, "atomic publish batch is incomplete"),
+            0 => Err(ErrorCode::AtomicIncomplete.into()),
             count => Ok(Taken::Committed(last, count)),
         }
     }

@@ -63,7 +63,6 @@ pub struct RepublishConfig {
 /// The configuration of a stream. Members that say nothing to the rules of a stream are kept as they are.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-#[allow(missing_docs)] // the names are the API's, and the reference describes them
 pub struct StreamConfig {
     pub name: String,
     pub description: String,

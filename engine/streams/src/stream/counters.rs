@@ -2,6 +2,7 @@
 //!
 //! What is stored is the total, as `{"val":"<total>"}`. Removing the last message of a subject starts it from nothing.
 
+use crate::error_codes::ErrorCode;
 use super::headers::Wishes;
 use super::{Refusal, Stream};
 use crate::entry::Heard;
@@ -90,29 +91,28 @@ fn in_order(mut digits: Vec<u8>) -> Vec<u8> {
 impl<B: Blocks> Stream<B> {
     /// What a message has to be like in a stream that counts, and in one that does not.
     pub(super) fn check_counter(&mut self, heard: &Heard<'_>, wishes: &Wishes<'_>) -> Result<(), Refusal> {
-        let refuse = |err_code, text: &str| Err(Refusal::new(400, err_code, text));
         let Some(increment) = wishes.increment else {
             return match self.config.allow_msg_counter {
-                true => refuse(10_169, "message counter increment is missing"),
+                true => Err(ErrorCode::IncrementMissing.into()),
                 false => Ok(()),
             };
         };
         if !self.config.allow_msg_counter {
-            return refuse(10_168, "message counters is disabled");
+            return Err(ErrorCode::CountersDisabled.into());
         }
         if !heard.payload.is_empty() {
-            return refuse(10_170, "message counter has payload");
+            return Err(ErrorCode::CounterWithPayload.into());
         }
         let expects = wishes.expected_last_seq.is_some()
             || wishes.expected_last_subject_seq.is_some()
             || wishes.expected_last_msg_id.is_some()
             || wishes.expected_stream.is_some();
         if Number::parse(increment).is_none() || wishes.rollup.is_some() || expects {
-            return refuse(10_171, "message counter increment is invalid");
+            return Err(ErrorCode::IncrementInvalid.into());
         }
         match self.total_of(heard.subject) {
             Some(_) => Ok(()),
-            None => refuse(10_172, "message counter is broken"),
+            None => Err(ErrorCode::CounterBroken.into()),
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! Everything goes into flat buffers that the caller empties and hands back: nothing is allocated per message.
 
+use crate::error_codes::ErrorCode;
 use natsfleet_core::outgoing::ask;
 pub(crate) use natsfleet_core::outgoing::Sending;
 pub use natsfleet_core::outgoing::{outgoing, Outgoing};
@@ -18,9 +19,20 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    /// A refusal with these words.
-    pub fn new(code: u16, err_code: u16, description: impl Into<String>) -> Self {
-        Self { code, err_code, description: description.into() }
+    /// Creates an error with a specific description. `From<ErrorCode>` uses the default one.
+    pub fn new(error: ErrorCode, description: impl Into<String>) -> Self {
+        Self { code: error.status(), err_code: error as u16, description: description.into() }
+    }
+
+    /// Returns whether this error has the given code.
+    pub fn is(&self, error: ErrorCode) -> bool {
+        self.err_code == error as u16
+    }
+}
+
+impl From<ErrorCode> for Refusal {
+    fn from(error: ErrorCode) -> Self {
+        Self::new(error, error.description())
     }
 }
 

@@ -3,6 +3,7 @@
 //! The reply subject says everything: `<prefix>.<batch>.<flow>.<gap>.<number>.<what>.$FI`. Answers go to the subject of the message
 //! that they answer. The publisher is told after how many messages the next answer comes.
 
+use crate::error_codes::ErrorCode;
 use super::effects::Effects;
 use super::headers::Wishes;
 use super::publish::{Admission, Earlier, Taken};
@@ -96,21 +97,20 @@ impl<B: Blocks> Stream<B> {
         wishes: &Wishes<'_>,
         out: &mut Effects,
     ) -> Result<Taken, Refusal> {
-        let refuse = |err_code, text: &str| Err(Refusal::new(400, err_code, text));
         if !self.config.allow_batched {
-            return refuse(10_205, "batch publish is disabled");
+            return Err(ErrorCode::BatchDisabled.into());
         }
-        let Some(part) = part(heard.reply) else { return refuse(10_206, "batch publish pattern is invalid") };
+        let Some(part) = part(heard.reply) else { return Err(ErrorCode::BatchPatternInvalid.into()) };
         if part.id.is_empty() || part.id.len() > ID_BYTES_MAX {
-            return refuse(10_207, "batch publish ID is invalid");
+            return Err(ErrorCode::BatchIdInvalid.into());
         }
         let known = self.flows.get(part.id).copied();
         let starts = known.is_none() || (part.step == Step::Start && part.number == 1);
         if starts && (part.number != 1 || part.step == Step::Ping) {
-            return refuse(10_208, "batch publish ID unknown");
+            return Err(ErrorCode::BatchIdUnknown.into());
         }
         if known.is_none() && self.flows.len() >= FLOWS_MAX {
-            return Err(Refusal::new(429, 10_211, "batch publish too many inflight"));
+            return Err(ErrorCode::BatchTooManyInflight.into());
         }
         let mut flow = known.filter(|_| !starts).unwrap_or_default();
         if starts {

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::{json, Value};
 
+use crate::error_codes::ErrorCode;
 use super::archive::EndBatch;
 use super::config::{Storage, StreamConfig};
 use super::copies::Follow;
@@ -94,7 +95,7 @@ struct Unpin {
 type Answer = Result<Value, Refusal>;
 
 fn no_consumer() -> Refusal {
-    Refusal::new(404, 10_014, "consumer not found")
+    Refusal::from(ErrorCode::ConsumerNotFound)
 }
 
 impl<B: Blocks> Stream<B> {
@@ -118,7 +119,7 @@ impl<B: Blocks> Stream<B> {
     /// that took the order answers.
     pub fn order(&mut self, text: &str, ticket: u64, now_ns: i64, out: &mut Effects) {
         match serde_json::from_str(text) {
-            Err(error) => out.answers.push((ticket, Err(Refusal::new(400, 10_025, format!("invalid JSON: {error}"))))),
+            Err(error) => out.answers.push((ticket, Err(Refusal::new(ErrorCode::InvalidJson, format!("invalid JSON: {error}"))))),
             Ok(Order::Unpin(unpin)) => {
                 let answer = self.unpin(&unpin, now_ns, out);
                 out.answers.push((ticket, answer.map(|answer| answer.to_string())));
@@ -176,13 +177,13 @@ impl<B: Blocks> Stream<B> {
 
     fn order_purge(&mut self, purge: &Purge, out: &mut Effects) -> Answer {
         if self.config.sealed {
-            return Err(Refusal::new(400, 10_109, "invalid operation on sealed stream"));
+            return Err(ErrorCode::StreamSealed.into());
         }
         if self.config.deny_purge {
-            return Err(Refusal::new(500, 10_110, "stream purge not permitted"));
+            return Err(ErrorCode::PurgeDenied.into());
         }
         if purge.seq > 0 && purge.keep > 0 {
-            return Err(Refusal::new(400, 10_003, "bad request"));
+            return Err(ErrorCode::BadRequest.into());
         }
         Ok(json!({"purged": self.purge(&purge.filter, purge.seq, purge.keep, out)}))
     }
@@ -190,22 +191,22 @@ impl<B: Blocks> Stream<B> {
     fn delete_message(&mut self, delete: &DeleteMessage, out: &mut Effects) -> Answer {
         let (seq, totals) = (delete.seq, self.store.totals());
         if self.config.sealed {
-            return Err(Refusal::new(400, 10_109, "invalid operation on sealed stream"));
+            return Err(ErrorCode::StreamSealed.into());
         }
         if self.config.deny_delete {
-            return Err(Refusal::new(500, 10_057, "message delete not permitted"));
+            return Err(Refusal::new(ErrorCode::MessageDeleteFailed, "message delete not permitted"));
         }
         // Clients know these numbers: they differ with the storage.
         if self.config.storage == Storage::File && seq > totals.last_seq {
-            return Err(Refusal::new(500, 10_057, "stream store EOF"));
+            return Err(Refusal::new(ErrorCode::MessageDeleteFailed, "stream store EOF"));
         }
         if self.config.storage == Storage::File && seq < totals.first_seq {
-            return Err(Refusal::new(500, 10_057, "no message found"));
+            return Err(Refusal::new(ErrorCode::MessageDeleteFailed, "no message found"));
         }
         let deleted = if delete.no_erase { self.delete(seq, out) } else { self.erase(seq, out) };
         match deleted {
             true => Ok(json!({"success": true})),
-            false => Err(Refusal::new(400, 10_043, format!("sequence {seq} not found"))),
+            false => Err(Refusal::new(ErrorCode::SequenceNotFound, format!("sequence {seq} not found"))),
         }
     }
 
@@ -260,7 +261,7 @@ impl<B: Blocks> Stream<B> {
         let consumer = self.consumers.named(reset.name.as_bytes()).ok_or_else(no_consumer)?;
         let (number, floor, first) = (consumer.number, consumer.floor(), consumer.first_needed());
         if reset.seq > 0 {
-            let refuse = |why: &str| Err(Refusal::new(400, 10_204, format!("invalid reset: {why}")));
+            let refuse = |why: &str| Err(Refusal::new(ErrorCode::ResetInvalid, format!("invalid reset: {why}")));
             use crate::consumer::DeliverPolicy::{All, ByStartSequence, ByStartTime};
             match consumer.config.deliver_policy {
                 All => {}
@@ -299,7 +300,7 @@ impl<B: Blocks> Stream<B> {
         let consumer = consumers.named(unpin.name.as_bytes()).ok_or_else(no_consumer)?;
         if !consumer.config.priority_groups.contains(&unpin.group) {
             let text = "Provided priority group does not exist for this consumer";
-            return Err(Refusal::new(400, 10_160, text));
+            return Err(Refusal::new(ErrorCode::PriorityGroupUnknown, text));
         }
         consumer.unpin(&unpin.group, "admin", &mut tools);
         let number = consumer.number;

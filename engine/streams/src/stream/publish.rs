@@ -1,5 +1,6 @@
 //! What becomes of a published message: refused, known already, or stored; and what its publisher is told.
 
+use crate::error_codes::ErrorCode;
 use natsfleet_core::subject;
 
 use super::config::Discard;
@@ -163,10 +164,10 @@ impl<B: Blocks> Stream<B> {
     ) -> Result<Admission, Refusal> {
         let size = self.store.bytes_of(heard.subject.len(), heard.headers.len(), heard.payload.len());
         if size > RECORD_BYTES_MAX {
-            return Err(Refusal::new(503, 10_077, "message too large"));
+            return Err(Refusal::new(ErrorCode::StoreFailed, "message too large"));
         }
         if self.config.sealed {
-            return Err(Refusal::new(400, 10_109, "invalid operation on sealed stream"));
+            return Err(ErrorCode::StreamSealed.into());
         }
         if wishes.increment.is_some() || self.config.allow_msg_counter {
             self.check_counter(heard, wishes)?;
@@ -179,16 +180,16 @@ impl<B: Blocks> Stream<B> {
             }
             if wishes.expected_last_msg_id.is_some_and(|id| id != self.last_msg_id) {
                 let last = String::from_utf8_lossy(&self.last_msg_id);
-                return Err(Refusal::new(400, 10_070, format!("wrong last msg ID: {last}")));
+                return Err(Refusal::new(ErrorCode::WrongLastMsgId, format!("wrong last msg ID: {last}")));
             }
             terms.rollup = self.rollup(wishes)?;
         }
         let most = self.config.max_msg_size;
         if most >= 0 && (heard.headers.len() + heard.payload.len()) as i64 > most {
-            return Err(Refusal::new(400, 10_054, "message size exceeds maximum allowed"));
+            return Err(ErrorCode::MessageTooLarge.into());
         }
         if heard.headers.len() > HEADERS_BYTES_MAX {
-            return Err(Refusal::new(400, 10_097, "header size exceeds maximum allowed of 64k"));
+            return Err(ErrorCode::HeadersTooLarge.into());
         }
         if self.config.discard == Discard::New {
             self.check_room(heard.subject, size, terms.rollup.is_some(), earlier)?;
@@ -232,33 +233,32 @@ impl<B: Blocks> Stream<B> {
 
     /// Everything that headers ask for before duplicates are looked at; gives how long the message may live.
     fn check_wishes(&self, heard: &Heard<'_>, wishes: &Wishes<'_>) -> Result<Life, Refusal> {
-        let refuse = |err_code, text: &str| Err(Refusal::new(400, err_code, text));
         if wishes.expected_stream.is_some_and(|name| name != self.config.name.as_bytes()) {
-            return refuse(10_060, "expected stream does not match");
+            return Err(ErrorCode::WrongExpectedStream.into());
         }
         let life = match wishes.ttl {
-            Some(_) if !self.config.allow_msg_ttl => return refuse(10_166, "per-message TTL is disabled"),
-            Some(ttl) => life(ttl).ok_or_else(|| Refusal::new(400, 10_165, "invalid per-message TTL"))?,
+            Some(_) if !self.config.allow_msg_ttl => return Err(ErrorCode::TtlDisabled.into()),
+            Some(ttl) => life(ttl).ok_or_else(|| Refusal::from(ErrorCode::TtlInvalid))?,
             None => Life::Usual,
         };
-        let wrong = |last: u64| Err(Refusal::new(400, 10_071, format!("wrong last sequence: {last}")));
+        let wrong = |last: u64| Err(Refusal::new(ErrorCode::WrongLastSequence, format!("wrong last sequence: {last}")));
         if let Some(expected) = wishes.expected_last_subject_seq {
             let last = self.store.last_matching(wishes.expected_subject.unwrap_or(heard.subject)).unwrap_or(0);
             if last != expected {
                 return wrong(last);
             }
         } else if wishes.expected_subject.is_some() {
-            return refuse(10_193, "missing sequence for expected last sequence per subject");
+            return Err(ErrorCode::ExpectedSubjectSequenceMissing.into());
         }
         let last_seq = self.store.totals().last_seq;
         if wishes.expected_last_seq.is_some_and(|expected| expected != last_seq) {
             return wrong(last_seq);
         }
         if wishes.schedules {
-            return refuse(10_188, "message schedules is disabled");
+            return Err(ErrorCode::SchedulesDisabled.into());
         }
         if wishes.sourced {
-            return refuse(10_227, "message stream source header is not allowed");
+            return Err(ErrorCode::SourceHeaderDenied.into());
         }
         Ok(life)
     }
@@ -266,7 +266,7 @@ impl<B: Blocks> Stream<B> {
     fn rollup(&self, wishes: &Wishes<'_>) -> Result<Option<Rollup>, Refusal> {
         let Some(value) = wishes.rollup else { return Ok(None) };
         if !self.config.allow_rollup_hdrs || self.config.deny_purge {
-            return Err(Refusal::new(500, 10_111, "rollup not permitted"));
+            return Err(Refusal::new(ErrorCode::RollupFailed, "rollup not permitted"));
         }
         if value.eq_ignore_ascii_case(b"sub") {
             Ok(Some(Rollup::Subject))
@@ -274,13 +274,13 @@ impl<B: Blocks> Stream<B> {
             Ok(Some(Rollup::All))
         } else {
             let value = String::from_utf8_lossy(value);
-            Err(Refusal::new(500, 10_111, format!("rollup value invalid: \"{value}\"")))
+            Err(Refusal::new(ErrorCode::RollupFailed, format!("rollup value invalid: \"{value}\"")))
         }
     }
 
     /// With `discard: new` a full stream refuses, unless the message takes the place of an older one of its subject.
     fn check_room(&mut self, subject: &[u8], size: u64, rolls_up: bool, earlier: &Earlier) -> Result<(), Refusal> {
-        let full = |what: &str| Err(Refusal::new(503, 10_077, format!("maximum {what} exceeded")));
+        let full = |what: &str| Err(Refusal::new(ErrorCode::StoreFailed, format!("maximum {what} exceeded")));
         let (config, totals) = (&self.config, self.store.totals());
         let per_subject = config.max_msgs_per_subject;
         let oldest = self.store.subject_named(subject).filter(|s| per_subject > 0 && s.count as i64 >= per_subject);

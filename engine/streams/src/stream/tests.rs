@@ -307,7 +307,7 @@ fn rollups_and_purges_take_what_they_name() {
     assert_eq!(bench.order(json!({"purge": {}})), Ok(json!({"purged": 1})));
     let state = bench.state();
     assert_eq!((&state["first_seq"], &state["last_seq"]), (&json!(21), &json!(20)));
-    assert_eq!(bench.order(json!({"purge": {"seq": 1, "keep": 1}})), Err(Refusal::new(400, 10_003, "bad request")));
+    assert_eq!(bench.order(json!({"purge": {"seq": 1, "keep": 1}})), Err(Refusal { code: 400, err_code: 10_003, description: "bad request".into() }));
 }
 
 #[test]
@@ -316,9 +316,9 @@ fn deleted_messages_leave_gaps() {
     (1..=4).for_each(|_| drop(bench.publish("a.1", "x")));
     assert_eq!(bench.order(json!({"delete_message": {"seq": 2}})), Ok(json!({"success": true})));
     let again = bench.order(json!({"delete_message": {"seq": 2, "no_erase": true}}));
-    assert_eq!(again, Err(Refusal::new(400, 10_043, "sequence 2 not found")));
+    assert_eq!(again, Err(Refusal { code: 400, err_code: 10_043, description: "sequence 2 not found".into() }));
     let beyond = bench.order(json!({"delete_message": {"seq": 5}}));
-    assert_eq!(beyond, Err(Refusal::new(500, 10_057, "stream store EOF")));
+    assert_eq!(beyond, Err(Refusal { code: 500, err_code: 10_057, description: "stream store EOF".into() }));
     let state = bench.state();
     assert_eq!((&state["num_deleted"], &state["deleted"]), (&json!(1), &json!([2])));
 }

@@ -3,6 +3,7 @@
 use serde::Deserialize;
 use serde_json::{json, Map, Value};
 
+use crate::error_codes::ErrorCode;
 use super::effects::{Effects, Refusal};
 use super::Stream;
 use crate::store::{Blocks, Filter};
@@ -75,7 +76,7 @@ impl<B: Blocks> Stream<B> {
     /// delivering what there is) and `stuck_since` (no rule does, and still nothing is delivered: a fault).
     pub fn view(&mut self, question: &str, now_ns: i64) -> Result<String, Refusal> {
         let question = serde_json::from_str(question);
-        let question = question.map_err(|error| Refusal::new(400, 10_025, format!("invalid JSON: {error}")))?;
+        let question = question.map_err(|error| Refusal::new(ErrorCode::InvalidJson, format!("invalid JSON: {error}")))?;
         let mut unused = Effects::default();
         let answer = match question {
             Question::Info(info) => self.info(&info),
@@ -90,7 +91,7 @@ impl<B: Blocks> Stream<B> {
             Question::Consumer(Named { name }) => {
                 let (consumers, mut tools) = self.tools(now_ns, &mut unused);
                 let consumer = consumers.named(name.as_bytes());
-                consumer.ok_or_else(|| Refusal::new(404, 10_014, "consumer not found"))?.view(&mut tools)
+                consumer.ok_or_else(|| Refusal::from(ErrorCode::ConsumerNotFound))?.view(&mut tools)
             }
             Question::Consumers(_) => {
                 let names: Vec<String> = self.consumers.names().map(str::to_string).collect();
@@ -112,7 +113,7 @@ impl<B: Blocks> Stream<B> {
     pub(super) fn reading<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> Result<T, Refusal> {
         self.store.take_unavailable();
         let result = read(self);
-        self.store.take_unavailable().map_or(Ok(result), |fault| Err(Refusal::new(503, 10_077, fault.to_string())))
+        self.store.take_unavailable().map_or(Ok(result), |fault| Err(Refusal::new(ErrorCode::StoreFailed, fault.to_string())))
     }
 
     pub(super) fn info(&mut self, info: &Info) -> Value {
@@ -189,10 +190,10 @@ impl<B: Blocks> Stream<B> {
             || wanted.batch > 0
             || wanted.max_bytes > 0;
         if bad {
-            return Err(Refusal::new(400, 10_003, "bad request"));
+            return Err(ErrorCode::BadRequest.into());
         }
         let message = self.find(wanted).and_then(|seq| self.store.message(seq));
-        let message = message.ok_or_else(|| Refusal::new(404, 10_037, "no message found"))?;
+        let message = message.ok_or_else(|| Refusal::from(ErrorCode::MessageNotFound))?;
         let mut shown = Map::new();
         shown.insert("subject".to_string(), String::from_utf8_lossy(message.subject).into());
         shown.insert("seq".to_string(), message.seq.into());

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import UserOptions
@@ -19,8 +19,7 @@ if TYPE_CHECKING:
     from services.shared.identity.permissions import Permissions
 
 
-@record
-class AccountLimits:
+class AccountLimits(Struct, frozen=True, kw_only=True):
     """Limits of an account; -1 is unlimited."""
 
     max_connections: int = -1
@@ -29,8 +28,7 @@ class AccountLimits:
     max_leafnodes: int = -1
 
 
-@record
-class AccountJetStream:
+class AccountJetStream(Struct, frozen=True, kw_only=True):
     """What streams of an account may take, all together and each; -1 is unlimited."""
 
     max_memory_bytes: int = -1
@@ -43,16 +41,14 @@ class AccountJetStream:
     max_bytes_required: bool = False
 
 
-@record
-class SigningKey:
+class SigningKey(Struct, frozen=True, kw_only=True):
     """A key of an account that signs users. With a `template`, as JSON, that says what they may do."""
 
     key: str
     template: str = ""
 
 
-@record
-class AccountClaims:
+class AccountClaims(Struct, frozen=True, kw_only=True):
     """What the JWT of an account says beyond what a file can. Times are in seconds since 1970, 0 is none.
 
     `revocations` are users and the time up to which their JWTs are void; `*` stands for all. `permissions` are those of
@@ -73,8 +69,7 @@ class AccountClaims:
     complete: bool = True
 
 
-@record
-class AccountOptions:
+class AccountOptions(Struct, frozen=True, kw_only=True):
     """One entry of `accounts`, or an account that its JWT describes (`claims`); the name of such a one is its key."""
 
     name: str

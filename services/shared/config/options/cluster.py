@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.units import SECOND
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
@@ -17,8 +19,7 @@ ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
 """Between servers silence is noticed after this time, whatever is configured (reference: wire protocol 2.13)."""
 
 
-@record
-class ClusterOptions:
+class ClusterOptions(Struct, frozen=True, kw_only=True):
     """The `cluster` block. `port` 0 means that there is no cluster; `auth_timeout_ns` of None is the default.
 
     `pool_size` is how many connections there are to each other server, beside one for each of the `accounts`; negative is a
@@ -33,9 +34,9 @@ class ClusterOptions:
     advertise: str = ""
     no_advertise: bool = False
     user: str = ""
-    password: str = field(default="", repr=False)
+    password: str = ""
     auth_timeout_ns: int | None = None
-    routes: tuple[str, ...] = field(default=(), repr=False)
+    routes: tuple[str, ...] = ()
     connect_retries: int = 0
     connect_backoff: bool = False
     ping_interval_ns: int = 0
@@ -48,3 +49,5 @@ class ClusterOptions:
     tls: TlsOptions | None = None
     permissions: Permissions | None = None
     """To publish is what is imported from other servers, to subscribe what is exported to them."""
+
+    __repr__ = repr_without("password", "routes")

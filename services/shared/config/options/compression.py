@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 DEFAULT_RTT_THRESHOLDS_NS: Final = (10_000_000, 50_000_000, 100_000_000)
 """Round trip times up to which `s2_auto` leaves bytes as they are, is fast, and is better."""
 
 
-@record
-class CompressionOptions:
+class CompressionOptions(Struct, frozen=True, kw_only=True):
     """How connections between servers are compressed: a mode as it stands in INFO. Thresholds are for `s2_auto`."""
 
     mode: str

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
+from msgspec import Struct
+
 from services.shared.config.units import SECOND
-from services.shared.records.record import record
 
 
-@record
-class StreamExport:
+class StreamExport(Struct, frozen=True, kw_only=True):
     """Subjects that other accounts may import; without `accounts` all of them, with them those only.
 
     With `account_token_position` (counted from 1) that token of an imported subject must be the importing account's name.
@@ -22,8 +22,7 @@ class StreamExport:
     token_required: bool = False
 
 
-@record
-class ServiceLatency:
+class ServiceLatency(Struct, frozen=True, kw_only=True):
     """How answers are timed: `results` is the subject of measurements, `sampling` the percentage of requests.
 
     Those whose headers ask for it are timed in any case; a `sampling` of 0 means only those.
@@ -33,8 +32,7 @@ class ServiceLatency:
     sampling: int = 100
 
 
-@record
-class ServiceExport:
+class ServiceExport(Struct, frozen=True, kw_only=True):
     """The same for requests, and how they are answered: how often, until when, and whether that is timed."""
 
     subject: str
@@ -48,8 +46,7 @@ class ServiceExport:
     """Traces of requests show who has them."""
 
 
-@record
-class StreamImport:
+class StreamImport(Struct, frozen=True, kw_only=True):
     """Subjects of another account (`subject`), and what they are here: `to`, with `$n` for the wildcards of `subject`.
 
     With `allow_trace` traces of the other account's messages show who has them here.
@@ -61,8 +58,7 @@ class StreamImport:
     allow_trace: bool = False
 
 
-@record
-class ServiceImport:
+class ServiceImport(Struct, frozen=True, kw_only=True):
     """Requests published here on `to` go to `subject` there. With `share` they say who asks."""
 
     account: str

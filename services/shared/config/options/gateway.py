@@ -4,23 +4,25 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 
-@record
-class RemoteGatewayOptions:
+class RemoteGatewayOptions(Struct, frozen=True, kw_only=True):
     """Another cluster, and where some of its servers are."""
 
     name: str = ""
-    urls: tuple[str, ...] = field(default=(), repr=False)
+    urls: tuple[str, ...] = ()
     tls: TlsOptions | None = None
 
+    __repr__ = repr_without("urls")
 
-@record
-class GatewayOptions:
+
+class GatewayOptions(Struct, frozen=True, kw_only=True):
     """The `gateway` block. `name` is that of the cluster; `auth_timeout_ns` of None is the default.
 
     With `connect_backoff` another cluster is dialled again after twice as long each time. A write deadline of 0 is that of
@@ -32,7 +34,7 @@ class GatewayOptions:
     port: int = 0
     advertise: str = ""
     user: str = ""
-    password: str = field(default="", repr=False)
+    password: str = ""
     auth_timeout_ns: int | None = None
     connect_retries: int = 0
     connect_backoff: bool = False
@@ -41,3 +43,5 @@ class GatewayOptions:
     reject_unknown: bool = False
     gateways: tuple[RemoteGatewayOptions, ...] = ()
     tls: TlsOptions | None = None
+
+    __repr__ = repr_without("password")

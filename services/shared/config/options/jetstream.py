@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 
 
-@record
-class JetStreamLimits:
+class JetStreamLimits(Struct, frozen=True, kw_only=True):
     """Limits for the streams of all accounts; 0 is none."""
 
     max_ack_pending: int = 0
@@ -15,8 +16,7 @@ class JetStreamLimits:
     default_max_consumers: int = 1000
 
 
-@record
-class JetStreamOptions:
+class JetStreamOptions(Struct, frozen=True, kw_only=True):
     """The `jetstream` block. A size of -1 is three quarters of what the machine has.
 
     `sync_interval_ns` is how long what was acknowledged may be in memory only; 0 is not at all. With `strict` a request with
@@ -34,7 +34,9 @@ class JetStreamOptions:
     sync_interval_ns: int = 0
     max_buffered_bytes: int = 0
     max_buffered_messages: int = 0
-    encryption_key: str = field(default="", repr=False)
-    previous_encryption_key: str = field(default="", repr=False)
+    encryption_key: str = ""
+    previous_encryption_key: str = ""
     cipher: str = "chachapoly"
     limits: JetStreamLimits = JetStreamLimits()
+
+    __repr__ = repr_without("encryption_key", "previous_encryption_key")

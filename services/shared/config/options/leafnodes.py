@@ -4,50 +4,53 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from msgspec import Struct
+
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.units import SECOND
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 
-@record
-class LeafUserOptions:
+class LeafUserOptions(Struct, frozen=True, kw_only=True):
     """Somebody who may connect as a leaf node: `user` with `password`, or `nkey`. An empty `account` is the global one.
 
     With `proxy_required` only through a trusted proxy.
     """
 
     user: str = ""
-    password: str = field(default="", repr=False)
+    password: str = ""
     nkey: str = ""
     account: str = ""
     proxy_required: bool = False
 
+    __repr__ = repr_without("password")
 
-@record
-class RemoteProxyOptions:
+
+class RemoteProxyOptions(Struct, frozen=True, kw_only=True):
     """The `proxy` block of a remote: an HTTP proxy that is asked for a tunnel to the hub. Without a `url` there is none."""
 
-    url: str = field(default="", repr=False)
+    url: str = ""
     username: str = ""
-    password: str = field(default="", repr=False)
+    password: str = ""
     timeout_ns: int = 10 * SECOND
 
+    __repr__ = repr_without("url", "password")
 
-@record
-class RemoteOptions:
+
+class RemoteOptions(Struct, frozen=True, kw_only=True):
     """One entry of `leafnodes.remotes`: a hub that this server dials, for one local account (empty: the global one).
 
     `nkey_seed` is a seed, `credentials` a file. `hub` swaps the roles. Denied is what is asked of the other side (`imports`)
     and what is sent to it (`exports`).
     """
 
-    urls: tuple[str, ...] = field(default=(), repr=False)
+    urls: tuple[str, ...] = ()
     account: str = ""
     credentials: str = ""
-    nkey_seed: str = field(default="", repr=False)
+    nkey_seed: str = ""
     hub: bool = False
     deny_imports: tuple[str, ...] = ()
     deny_exports: tuple[str, ...] = ()
@@ -64,14 +67,15 @@ class RemoteOptions:
     ws_no_masking: bool = False
     proxy: RemoteProxyOptions = RemoteProxyOptions()
 
+    __repr__ = repr_without("urls", "nkey_seed")
+
     @property
     def identity(self) -> tuple[object, ...]:
         """What tells an entry from others. It holds secrets."""
         return self.urls, self.account, self.credentials, self.nkey_seed
 
 
-@record
-class LeafnodesOptions:
+class LeafnodesOptions(Struct, frozen=True, kw_only=True):
     """The `leafnodes` block. Without a `port` nobody is accepted; `auth_timeout_ns` of None is the default.
 
     `users` are those who may connect; without any the rules for clients hold. `account` is for those who say nothing.

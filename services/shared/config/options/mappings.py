@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 
-@record
-class MappingDestination:
+class MappingDestination(Struct, frozen=True, kw_only=True):
     """One destination of a subject mapping; `weight` is a percentage."""
 
     subject: str
@@ -14,8 +13,7 @@ class MappingDestination:
     cluster: str = ""
 
 
-@record
-class SubjectMapping:
+class SubjectMapping(Struct, frozen=True, kw_only=True):
     """A source subject and where its messages go instead."""
 
     source: str

@@ -6,10 +6,12 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
+from msgspec import Struct
+
 from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.units import SECOND
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
@@ -23,8 +25,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.websocket import WebsocketOptions
 
 
-@record
-class LogOptions:
+class LogOptions(Struct, frozen=True, kw_only=True):
     """Where log lines go and which levels are on."""
 
     debug: bool = False
@@ -41,8 +42,7 @@ class LogOptions:
     max_traced_msg_len: int = 0
 
 
-@record
-class LinkAddress:
+class LinkAddress(Struct, frozen=True, kw_only=True):
     """A Unix socket at `path` (abstract if that starts with `@`), or else a TCP address."""
 
     path: str = ""
@@ -53,17 +53,17 @@ class LinkAddress:
         return f"unix:{self.path}" if self.path else f"{self.host}:{self.port}"
 
 
-@record
-class RoleLinkOptions:
+class RoleLinkOptions(Struct, frozen=True, kw_only=True):
     """How separately started roles reach the router. It listens on `listen` if that is set, otherwise on `address`."""
 
     address: LinkAddress | None = None
     listen: LinkAddress | None = None
-    token: str = field(default="", repr=False)
+    token: str = ""
+
+    __repr__ = repr_without("token")
 
 
-@record
-class DomainOptions:
+class DomainOptions(Struct, frozen=True, kw_only=True):
     """The JetStream domain settings that also apply while JetStream is disabled."""
 
     name: str = ""
@@ -71,8 +71,7 @@ class DomainOptions:
     """`will_extend`, `no_extend` or empty."""
 
 
-@record
-class FleetOptions:
+class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
     routers: int = 1
@@ -83,14 +82,15 @@ class FleetOptions:
     """Threads of a router's engine; 0 picks two, or one on a machine with one processor."""
     data_dir: str = ""
     role_link: RoleLinkOptions = RoleLinkOptions()
-    client_token: str = field(default="", repr=False)
+    client_token: str = ""
     """Like `authorization { token }`, which cannot be combined with a user of the system account."""
     monitor_hub: bool = False
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
 
+    __repr__ = repr_without("client_token")
 
-@record
-class Options:
+
+class Options(Struct, frozen=True, kw_only=True):
     """The whole configuration of a node."""
 
     host: str = "0.0.0.0"

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
     from services.shared.config.options.tls import TlsOptions
 
 
-@record
-class ClaimsDirectory:
+class ClaimsDirectory(Struct, frozen=True, kw_only=True):
     """Where the resolver of a node keeps the JWTs of accounts, and what it does with them.
 
     With `deletes_files` nothing is left of a deleted JWT. A `limit` of 0 is none. Every `interval_ns`, at most once
@@ -34,8 +33,7 @@ class ClaimsDirectory:
     ttl_ns: int = 0
 
 
-@record
-class OperatorOptions:
+class OperatorOptions(Struct, frozen=True, kw_only=True):
     """Who may issue accounts. Where anybody may, accounts and users come from JWTs and from nowhere else.
 
     `jwts` are those of operators, with their `trusted_keys`; `bare_keys` are trusted without one. `preloads` are the

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
+from msgspec import Struct
+
 from services.shared.config.units import SECOND
-from services.shared.records.record import record
 
 
-@record
-class TlsCertificate:
+class TlsCertificate(Struct, frozen=True, kw_only=True):
     """A certificate chain and its key, as paths."""
 
     cert_file: str
     key_file: str
 
 
-@record
-class TlsOptions:
+class TlsOptions(Struct, frozen=True, kw_only=True):
     """One `tls` block. `handshake_first_delay_ns`: None = INFO first; 0 = handshake first; >0 = wait, then fall back.
 
     `certificates_listed`: they came from a `certs` array. `insecure` only matters to a side that dials. `check_known_urls`:

@@ -6,14 +6,15 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import TYPE_CHECKING
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 
-@record
-class WebsocketOptions:
+class WebsocketOptions(Struct, frozen=True, kw_only=True):
     """The `websocket` block."""
 
     host: str = "0.0.0.0"
@@ -31,8 +32,10 @@ class WebsocketOptions:
     pass_cookie: str = ""
     token_cookie: str = ""
     user: str = ""
-    password: str = field(default="", repr=False)
-    token: str = field(default="", repr=False)
+    password: str = ""
+    token: str = ""
     auth_timeout_ns: int | None = None
     headers: Mapping[str, str] = MappingProxyType({})
     ping_interval_ns: int = 0
+
+    __repr__ = repr_without("password", "token")

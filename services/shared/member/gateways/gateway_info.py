@@ -7,6 +7,8 @@ import binascii
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.member.routes.route_info import (
     SERVER_PROTOCOL,
     MalformedLineError,
@@ -15,7 +17,6 @@ from services.shared.member.routes.route_info import (
     render,
     render_connect,
 )
-from services.shared.records.record import record
 
 GOSSIP: Final = 1
 ALL_INTEREST_STARTS: Final = 2
@@ -31,8 +32,7 @@ URLS_MAX: Final = 1024
 URL_CHARS_MAX: Final = 512
 
 
-@record
-class GatewayMember:
+class GatewayMember(Struct, frozen=True, kw_only=True):
     """What we say of ourselves to other clusters. `host` and `port` are where we can be dialled, `name` is the cluster's."""
 
     server_id: str
@@ -53,8 +53,7 @@ class GatewayMember:
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
-@record
-class GatewayInfo:
+class GatewayInfo(Struct, frozen=True, kw_only=True):
     """What a server of another cluster says. `account` is the payload of a command, None where there is none."""
 
     server_id: str = ""
@@ -68,8 +67,7 @@ class GatewayInfo:
     account: bytes | None = None
 
 
-@record
-class GatewayConnect:
+class GatewayConnect(Struct, frozen=True, kw_only=True):
     """CONNECT of a server."""
 
     gateway: str

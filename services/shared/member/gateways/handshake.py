@@ -12,6 +12,8 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from services.shared.member.gateways.gateway_info import (
     GatewayConnect,
     GatewayInfo,
@@ -22,7 +24,6 @@ from services.shared.member.gateways.remote_clusters import RemoteClusters
 from services.shared.member.routes.handshake import CheckPassword, Credentials, Failed
 from services.shared.member.routes.pool import Rejection
 from services.shared.member.routes.route_info import LINE_BYTES_MAX, MalformedLineError
-from services.shared.records.record import record
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
@@ -30,8 +31,7 @@ _LINES: Final = (b"RS+", b"RS-", b"A+", b"A-", b"PING", b"PONG", b"INFO", b"+OK"
 """What a peer that accepted us may say."""
 
 
-@record
-class Joined:
+class Joined(Struct, frozen=True, kw_only=True):
     """The connection is up. `rest` was received already and belongs to whoever carries it."""
 
     name: str

@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from typing import TypeAlias
 
 import trio
+from msgspec import Struct, field
 
 from services.shared.member.gateways.handshake import InboundHandshake, Joined, OutboundHandshake
 from services.shared.member.routes.handshake import CheckPassword, Failed
 from services.shared.member.routes.handshake_loop import RouteLayers, matches, os_text
-from services.shared.records.record import field, record
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.runtime.tls import TlsHandshakeError, TlsSession
 
@@ -21,8 +21,7 @@ Dialled: TypeAlias = "Joined | Failed | str"
 """The outcome of a handshake: a text where the connection was lost first."""
 
 
-@record
-class GatewayLayers:
+class GatewayLayers(Struct, frozen=True, kw_only=True):
     """What connections to other clusters have under their protocol: by default, and to clusters with TLS of their own."""
 
     own: RouteLayers = RouteLayers()

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from services.shared.config.route_urls import parse_gateway_url
 from services.shared.member.gateways.gateway_info import (
     ALL_INTEREST_COMPLETE,
@@ -25,7 +27,6 @@ from services.shared.member.gateways.gateway_info import (
     render_info,
 )
 from services.shared.member.routes.pool import Rejection
-from services.shared.records.record import record
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
@@ -33,8 +34,7 @@ CLUSTERS_MAX: Final = 256
 """Other clusters that are learned of."""
 
 
-@record
-class Connection:
+class Connection(Struct, frozen=True, kw_only=True):
     """A connection to a server of another cluster. `name` is the cluster's; outbound: it takes our messages."""
 
     cid: int
@@ -45,23 +45,20 @@ class Connection:
     port: int
 
 
-@record
-class Tell:
+class Tell(Struct, frozen=True, kw_only=True):
     """Send a line over a connection, also one to a server of our own cluster."""
 
     cid: int
     line: bytes
 
 
-@record
-class Solicit:
+class Solicit(Struct, frozen=True, kw_only=True):
     """Another cluster is new: connect to it."""
 
     name: str
 
 
-@record
-class Switch:
+class Switch(Struct, frozen=True, kw_only=True):
     """The server behind an outbound connection starts to tell all that it wants of an account, or has told it."""
 
     cid: int
@@ -69,8 +66,7 @@ class Switch:
     complete: bool
 
 
-@record
-class Refuse:
+class Refuse(Struct, frozen=True, kw_only=True):
     """Close a connection, after an `-ERR`."""
 
     cid: int
@@ -81,8 +77,7 @@ class Refuse:
 Action: TypeAlias = Tell | Solicit | Switch | Refuse
 
 
-@record
-class Sibling:
+class Sibling(Struct, frozen=True, kw_only=True):
     """Another server of our own cluster: over which connection it hears of other clusters, where they reach it."""
 
     cid: int

@@ -4,28 +4,26 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from services.shared.records.record import record
+from msgspec import Struct
+
 from services.shared.wire.close_reasons import CloseReason
 
 
-@record
-class Tell:
+class Tell(Struct, frozen=True, kw_only=True):
     """Send a line over a connection."""
 
     cid: int
     line: bytes
 
 
-@record
-class Drop:
+class Drop(Struct, frozen=True, kw_only=True):
     """Close a connection."""
 
     cid: int
     reason: CloseReason
 
 
-@record
-class Dial:
+class Dial(Struct, frozen=True, kw_only=True):
     """Another server told of one that we do not know."""
 
     server_id: str
@@ -34,15 +32,13 @@ class Dial:
     gossip_mode: int
 
 
-@record
-class TellAgain:
+class TellAgain(Struct, frozen=True, kw_only=True):
     """The peer takes note of more than before: tell it again what is wanted of it."""
 
     cid: int
 
 
-@record
-class Forget:
+class Forget(Struct, frozen=True, kw_only=True):
     """What the peer wants in an account does not hold any more on this connection; it will be told again on another."""
 
     cid: int

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 import trio
+from msgspec import Struct
 
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.route_urls import RouteUrl, parse_route_url
@@ -30,7 +31,6 @@ from services.shared.member.routes.pool import Place
 from services.shared.member.routes.retrying import RETRY_S, Reporting, retry_after_s
 from services.shared.member.routes.route_info import GOSSIP_DEFAULT
 from services.shared.member.routes.upkeep_loop import JITTER_S, Upkeep
-from services.shared.records.record import record
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.telemetry.log import Logger
 
@@ -41,8 +41,7 @@ LEARNED_MAX: Final = 256
 """Servers that were told of and are dialled, at a time."""
 
 
-@record
-class Way:
+class Way(Struct, frozen=True, kw_only=True):
     """How a server is dialled; `configured` is the text of its URL where that is configured."""
 
     url: RouteUrl

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
+from msgspec import Struct
+
 from services.shared.member.compression import OFF, UnknownCompressionError, answer, choose
 from services.shared.member.routes.mesh import Mesh
 from services.shared.member.routes.pool import Place, Rejection
@@ -24,7 +26,7 @@ from services.shared.member.routes.route_info import (
     parse_connect,
     parse_info,
 )
-from services.shared.records.record import field, record
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
@@ -33,16 +35,16 @@ _PLAIN: Final = frozenset(
 )
 
 
-@record
-class Credentials:
+class Credentials(Struct, frozen=True, kw_only=True):
     """User and password, empty where there are none."""
 
     user: str = ""
-    password: str = field(default="", repr=False)
+    password: str = ""
+
+    __repr__ = repr_without("password")
 
 
-@record
-class Joined:
+class Joined(Struct, frozen=True, kw_only=True):
     """The route is up, in its place. `rest` was received already and belongs to whoever carries the route.
 
     `compression` is what was agreed, as INFO says it. `connect` is how the peer let itself in, None where we dialled.
@@ -56,8 +58,7 @@ class Joined:
     connect: RouteConnect | None = None
 
 
-@record
-class Failed:
+class Failed(Struct, frozen=True, kw_only=True):
     """The connection is to be closed. `text` is for the log."""
 
     rejection: Rejection
@@ -70,8 +71,7 @@ def duplicate(info: RouteInfo) -> Failed:
     return Failed(rejection=Rejection(reason=reason, duplicate_of=info.server_id), text=reason.text)
 
 
-@record
-class Compress:
+class Compress(Struct, frozen=True, kw_only=True):
     """After `output` and what was taken in so far, both directions are compressed.
 
     `received` came already and belongs to that; `greeting` is to be sent first.
@@ -82,12 +82,13 @@ class Compress:
     greeting: bytes
 
 
-@record
-class CheckPassword:
+class CheckPassword(Struct, frozen=True, kw_only=True):
     """A password has to be compared with a hash, which takes its time: `AcceptedHandshake.checked` is told the outcome."""
 
-    hash: str = field(repr=False)
-    given: str = field(repr=False)
+    hash: str
+    given: str
+
+    __repr__ = repr_without("hash", "given")
 
 
 Outcome: TypeAlias = Joined | Failed

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final, TypeAlias, assert_never
 
 import trio
+from msgspec import Struct
 
 from services.shared.config.addresses import is_ip_address
 from services.shared.config.options.compression import DEFAULT_RTT_THRESHOLDS_NS
@@ -24,7 +25,6 @@ from services.shared.member.routes.handshake import (
     Joined,
 )
 from services.shared.member.vouching import Vouching
-from services.shared.records.record import record
 from services.shared.runtime.layered_stream import LayeredStream
 from services.shared.runtime.tls import TlsClient, TlsHandshakeError, TlsServer, TlsSession
 from services.shared.telemetry.log import Logger
@@ -41,8 +41,7 @@ Dialled: TypeAlias = "Joined | Failed | str"
 TLS_TIMEOUT: Final = "TLS route handshake error: i/o timeout"
 
 
-@record
-class RouteLayers:
+class RouteLayers(Struct, frozen=True, kw_only=True):
     """What routes have under their protocol. `server` and `client` are None without TLS.
 
     `tls_name` is the name that a peer which is dialled by its address must show, if there is one. `vouching` decides by the

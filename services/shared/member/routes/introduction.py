@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.member.routes.route_info import SERVER_PROTOCOL, render_connect
-from services.shared.records.record import record
 
 ORIGINS: Final = {"lnoc": True, "lnocu": True, "ln": True}
 """Lines on behalf of leaf nodes are understood (reference: 2.2)."""
 
 
-@record
-class Member:
+class Member(Struct, frozen=True, kw_only=True):
     """What we say of ourselves to other servers. `host` and `port` are where we can be dialled.
 
     `keeps_streams`: JetStream is enabled.

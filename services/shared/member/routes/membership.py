@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from services.shared.config.addresses import is_ip_address
 from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
 from services.shared.config.options.compression import CompressionOptions
@@ -25,7 +27,6 @@ from services.shared.member.routes.handshake_loop import RouteLayers
 from services.shared.member.routes.peer import Peer
 from services.shared.member.routes.pool import Place, Pooling
 from services.shared.member.vouching import Vouching
-from services.shared.records.record import replace
 from services.shared.wire.close_reasons import CloseReason
 
 ROUTE_PAYLOAD_BYTES: Final = 64 << 20

@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from services.shared.member.cluster_face import Face
 from services.shared.member.routes.actions import Action, Dial, Drop, Forget, Tell, TellAgain
 from services.shared.member.routes.introduction import Member, connect_line, info_members
@@ -22,7 +24,6 @@ from services.shared.member.routes.route_info import (
     RouteInfo,
     render,
 )
-from services.shared.records.record import replace
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 from services.shared.wire.quote import quote

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.member.compression import OFF
 from services.shared.member.routes.pool import FIRST, Place
 from services.shared.member.routes.route_info import (
@@ -15,13 +17,11 @@ from services.shared.member.routes.route_info import (
     RouteInfo,
     render,
 )
-from services.shared.records.record import record
 
 _NOT_TOLD: Final = ("nonce", "route_pool_idx")
 
 
-@record
-class Peer:
+class Peer(Struct, frozen=True, kw_only=True):
     """A connection to another server. `solicited`: we dialled; `explicit`: its URL is configured, as `url`.
 
     `compression` is what was agreed on, as INFO says it; `connect` is what the other side said, None where we dialled.

@@ -10,8 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any, Final
 
+from msgspec import Struct
+
 from services.shared.member.routes.route_info import RouteInfo
-from services.shared.records.record import record
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
@@ -23,8 +24,7 @@ _FNV_PRIME: Final = 16777619
 _FNV_MASK: Final = 0xFFFFFFFF
 
 
-@record
-class Place:
+class Place(Struct, frozen=True, kw_only=True):
     """What a connection is for: the accounts of a slot, or one account. A server without a pool has slot 0 for all."""
 
     slot: int = 0
@@ -34,8 +34,7 @@ class Place:
 FIRST: Final = Place()
 
 
-@record
-class Rejection:
+class Rejection(Struct, frozen=True, kw_only=True):
     """Why a server may not join over a connection. `text` is sent as `-ERR`; empty closes without a word.
 
     `duplicate_of` is the server that has a connection in this `place` already.
@@ -48,8 +47,7 @@ class Rejection:
     place: Place = FIRST
 
 
-@record
-class Pooling:
+class Pooling(Struct, frozen=True, kw_only=True):
     """How many connections this server wants to each other one: `size` of them and one for each of the `pinned` accounts.
 
     A `size` of 0 is one connection for everything. `accounts` are those that exist here.

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from msgspec import Struct
+
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.member.compression import needs_another_handshake
 from services.shared.member.routes.actions import Drop
 from services.shared.member.routes.peer import Peer
-from services.shared.records.record import record
 from services.shared.wire.close_reasons import CloseReason
 
 
-@record
-class Renewal:
+class Renewal(Struct, frozen=True, kw_only=True):
     """Connections to be dropped, those whose password is asked again, and configured routes that are gone or new."""
 
     drops: tuple[Drop, ...]

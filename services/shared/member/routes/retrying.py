@@ -5,15 +5,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.shared.records.record import record
+from msgspec import Struct
 
 RETRY_S: Final = 1.0
 RETRY_MAX_S: Final = 30.0
 _DOUBLINGS_MAX: Final = 5
 
 
-@record
-class Reporting:
+class Reporting(Struct, frozen=True, kw_only=True):
     """Which failures to connect are logged: the first, and every so-manieth before and after a first success."""
 
     connect: int

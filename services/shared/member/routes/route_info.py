@@ -9,7 +9,9 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, Protocol
 
-from services.shared.records.record import field, record
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
 
 SERVER_PROTOCOL: Final = 1
 """Accounts in lines and INFO at any time are understood, tracing of messages across servers is not."""
@@ -26,8 +28,7 @@ class MalformedLineError(ValueError):
     """What a peer sent is not what it should be; the text says how."""
 
 
-@record
-class RouteInfo:
+class RouteInfo(Struct, frozen=True, kw_only=True):
     """What a server says of itself. `members` is the whole object, which gossip passes on.
 
     `hears_news`: it understands another INFO while it is connected.
@@ -69,8 +70,7 @@ class RouteInfo:
         return self.members.get("jetstream") is True and domain in ("", self.members.get("domain"))
 
 
-@record
-class RouteConnect:
+class RouteConnect(Struct, frozen=True, kw_only=True):
     """CONNECT of a server."""
 
     name: str
@@ -78,9 +78,11 @@ class RouteConnect:
     cluster_dynamic: bool
     headers: bool
     user: str
-    password: str = field(repr=False)
+    password: str
     lang: str
     gateway: str
+
+    __repr__ = repr_without("password")
 
 
 def parse_info(text: bytes) -> RouteInfo:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from services.jetstream_node.hosting.steps import Here, Step, next_step
 from services.jetstream_node.meta.machine import StreamRow
-from services.shared.records.record import replace
 
 ROW = StreamRow(account="A", group=1, config={"name": "S"}, created="t", peers=(1, 2, 3), version=5)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from services.jetstream_node.meta.machine import Origin, StreamRow
 from services.jetstream_node.nodes.cluster_block import (
@@ -18,7 +19,6 @@ from services.jetstream_node.nodes.cluster_block import (
 )
 from services.jetstream_node.nodes.heirs import heir
 from services.jetstream_node.refusals import Refusal
-from services.shared.records.record import replace
 from tests.unit.jetstream_node.nodes.test_node_hello import ONE, OTHER
 
 AROUND = Surroundings(cluster="C1", system_account="$SYS", name_of=lambda number: f"n{number}")

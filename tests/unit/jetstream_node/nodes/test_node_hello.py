@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from services.jetstream_node.nodes.hello import Hello, number_of, read_hello
 from services.jetstream_node.nodes.roster import SILENT_NS, Roster
-from services.shared.records.record import replace
 
 ONE = Hello(
     number=1, life=7, start=3, name="n1", server_id="N1", cluster="C", domain="", tags=("az:1",), memory_bytes=1,

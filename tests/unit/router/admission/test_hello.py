@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from services.router.admission.errors import MalformedHello
 from services.router.admission.hello import SILENT, Hello, parse_hello
-from services.shared.records.record import fields
 
 STRINGS = {
     "name": "name",
@@ -160,8 +159,8 @@ def test_any_json_is_a_hello_or_malformed(value: Any) -> None:
         hello = parse_hello(json.dumps(value).encode())
     except MalformedHello:
         return
-    for item in fields(hello):
-        assert type(getattr(hello, item.name)) is type(getattr(SILENT, item.name))
+    for field_name in hello.__struct_fields__:
+        assert type(getattr(hello, field_name)) is type(getattr(SILENT, field_name))
 
 
 @given(st.binary(max_size=200))

@@ -6,9 +6,9 @@ import json
 
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from services.router.admission.info import InfoTemplate, ServerInfo, encode_string
-from services.shared.records.record import replace
 
 PLAIN = ServerInfo(
     server_id="NC45",

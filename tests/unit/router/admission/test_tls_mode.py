@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from services.router.admission.tls_mode import TLS_AT_ONCE, Progress, Step, TlsMode, next_step, tls_mode
 from services.shared.config.options.tls import TlsOptions
-from services.shared.records.record import replace
 
 HELLO = b"\x16\x03\x01"
 

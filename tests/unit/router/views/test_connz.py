@@ -11,6 +11,7 @@ import pytest
 from services.router.closed_ring import Closed
 from services.router.views.connz import Clock, Page, Row, check, closed_row, connz, select, unknown_account
 from services.router.views.subscriptions import listed
+from services.shared.engine.events import FinalStats
 from services.shared.engine.handover import Arrival
 from services.shared.engine.views import ConnectionView, SubscriptionView, Traffic
 from services.shared.member.system_services import EndpointError
@@ -43,8 +44,8 @@ def row(cid: int = 5, **members: Any) -> Row:
 
 
 def closed(cid: int = 11, *, reason: CloseReason = CloseReason.CLIENT_CLOSED, **members: Any) -> Row:
-    subs = [(cid, 0, b"tmp", b"", b"1", 0, 0)]
-    last = ((0, 0, 0, 0), 0, 1, 0, 66 * SECOND, 66 * SECOND, 412_000)
+    subs = [SubscriptionView(cid, 0, b"tmp", b"", b"1", 0, 0)]
+    last = FinalStats(Traffic(0, 0, 0, 0), 0, 1, 0, 66 * SECOND, 66 * SECOND, 412_000)
     text = json.dumps(note(**members)).encode()
     return closed_row(
         Closed(cid=cid, account=0, reason=reason, stopped_ns=CLOCK.wall_ns, note=text, last=last, subscriptions=subs)

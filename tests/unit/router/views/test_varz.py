@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from services.router.views.varz import Machine, Standing, statsz, varz
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import replace
 from services.shared.runtime.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from tests.kit.json_shape import differences
 from tests.kit.recorded_pages import recorded_page

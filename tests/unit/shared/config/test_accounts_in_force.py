@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.config.account_changes import AccountChanges, changes_between, with_account_changes
 from services.shared.config.accounts_in_force import in_force, outline
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.config.pushed_accounts import with_changed_accounts
-from services.shared.records.record import replace
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer, account_jwt, preloaded, trusting
 

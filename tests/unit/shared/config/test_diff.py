@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.config.diff import Accepted, Refused, compare
 from services.shared.config.options.cluster import ClusterOptions
@@ -13,7 +14,6 @@ from services.shared.config.options.node import FleetOptions, Options
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import fields, replace
 from tests.kit.config_files import options
 
 
@@ -121,9 +121,9 @@ def _other(value: object) -> object:
 
 
 SIMPLE = [
-    item.name
-    for item in fields(Options)
-    if item.name not in SILENT and isinstance(getattr(Options(), item.name), bool | int | str)
+    field_name
+    for field_name in Options.__struct_fields__
+    if field_name not in SILENT and isinstance(getattr(Options(), field_name), bool | int | str)
 ]
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from services.shared.config.diff import Accepted, Refused, compare
 from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions, RemoteOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
-from services.shared.records.record import fields, replace
 
 OTHER = "nats://u:s3cret@127.0.0.1:1"
 REMOTE = RemoteOptions(urls=(OTHER, "nats://two:7422"), account="A", nkey_seed="s3cret")
@@ -37,18 +38,18 @@ def another(value: object) -> object:
         case None:
             return TlsOptions()
         case _:
-            return replace(value, **{fields(value)[0].name: "x"})
+            return replace(value, **{value.__struct_fields__[0]: "x"})
 
 
 def test_every_change_is_refused_or_told() -> None:
-    for item in fields(LeafnodesOptions):
-        value = 5 if item.name == "auth_timeout_ns" else another(getattr(LISTENING, item.name))
-        changed = replace(LISTENING, **{item.name: value})
+    for field_name in LeafnodesOptions.__struct_fields__:
+        value = 5 if field_name == "auth_timeout_ns" else another(getattr(LISTENING, field_name))
+        changed = replace(LISTENING, **{field_name: value})
         result = outcome(LISTENING, changed)
-        if item.name == "remotes":  # a new one tells of itself
+        if field_name == "remotes":  # a new one tells of itself
             assert lines(changed, LISTENING)
         else:
-            assert isinstance(result, Refused) or lines(LISTENING, changed), item.name
+            assert isinstance(result, Refused) or lines(LISTENING, changed), field_name
 
 
 def test_remotes_are_told_apart_without_their_secrets() -> None:

@@ -9,7 +9,6 @@ from services.shared.config.load import check_file, load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsCertificate
 from services.shared.config.overrides import KEPT_ON_RELOAD, FlagOverrides, flags_after_start
-from services.shared.records.record import fields
 from tests.kit.config_files import FILE, load, reader
 from tests.kit.config_tables import tls_files
 
@@ -91,7 +90,7 @@ class TestReload:
         assert str(refusal.value) == "can only reload config when a file is provided using -c or --config"
 
     def test_every_kept_flag_exists(self) -> None:
-        assert {item.name for item in fields(FlagOverrides)} >= KEPT_ON_RELOAD
+        assert set(FlagOverrides.__struct_fields__) >= KEPT_ON_RELOAD
 
 
 def test_a_missing_file_is_named() -> None:

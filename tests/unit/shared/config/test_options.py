@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.config.errors import OptionErrors
 from services.shared.config.options.accounts import AccountLimits, AccountOptions
@@ -13,7 +14,6 @@ from services.shared.config.options.node import FleetOptions, LogOptions, Option
 from services.shared.config.options.tls import TlsCertificate
 from services.shared.config.units import SECOND
 from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
-from services.shared.records.record import replace
 from tests.kit.config_files import FILE, load, options
 from tests.kit.config_tables import tls_files
 

@@ -19,7 +19,6 @@ from services.shared.config import options
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.node import Options
 from services.shared.config.overrides import FlagOverrides, apply_flags
-from services.shared.records.record import fields
 from tests.kit.typed_reads import reads_of
 
 SERVICES = Path(__file__).resolve().parents[4] / "services"
@@ -61,12 +60,12 @@ def unread() -> frozenset[str]:
     """The fields of all records of options that no acting module reads."""
     reads = reads_of(SERVICES)
     return frozenset(
-        f"{record.__name__}.{field.name}"
+        f"{record.__name__}.{field_name}"
         for record in records()
-        for field in fields(record)
+        for field_name in record.__struct_fields__
         if all(
             module.startswith(NOT_ACTING)
-            for module in reads.get((f"{record.__module__}.{record.__name__}", field.name), ())
+            for module in reads.get((f"{record.__module__}.{record.__name__}", field_name), ())
         )
     )
 

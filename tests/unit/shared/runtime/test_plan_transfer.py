@@ -4,10 +4,10 @@ import os
 import socket
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.records.record import replace
 from services.shared.runtime.control import ChannelClosed, ControlChannel, Stop
 from services.shared.runtime.plan_transfer import receive_plan, send_plan
 from services.shared.runtime.role_plan import Identity, RolePlan

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 import trio
+from msgspec.structs import replace
 
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
 from services.shared.engine import _native
-from services.shared.records.record import replace
 from services.shared.runtime.tls import (
     SecureStream,
     TlsConfigError,

@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.member.cluster_face import Face
 from services.shared.member.routes.actions import Action, Dial, Drop, Forget, Tell
 from services.shared.member.routes.mesh import Mesh
 from services.shared.member.routes.pool import FIRST, Place, Pooling
 from services.shared.member.routes.route_info import parse_info
-from services.shared.records.record import replace
 from services.shared.wire.close_reasons import CloseReason
 from tests.unit.shared.member.routes.members import info_of, member, peer
 

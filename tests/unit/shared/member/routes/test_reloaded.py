@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.compression import CompressionOptions
@@ -12,7 +13,6 @@ from services.shared.member.routes.peer import Peer
 from services.shared.member.routes.reloaded import renewal
 from services.shared.member.routes.retrying import retry_after_s
 from services.shared.member.routes.route_info import parse_connect
-from services.shared.records.record import replace
 from services.shared.wire.close_reasons import CloseReason
 from tests.unit.shared.member.routes.members import peer
 

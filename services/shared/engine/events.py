@@ -1,0 +1,239 @@
+"""Events that the forwarding engine reports to the control plane.
+
+The native module returns tagged tuples (`engine/py/src/events.rs`). Field order here must match theirs.
+Accounts are identified by number, connections by `cid`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal, NamedTuple, TypeAlias, get_args
+
+from msgspec import Struct, convert
+
+from services.shared.engine.handover import Arrival
+from services.shared.engine.views import SubscriptionView, Traffic
+from services.shared.wire.close_reasons import CloseReason
+
+
+class _Tagged(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """Decoded from a tuple whose first item is the tag."""
+
+
+class ConnectionAccepted(_Tagged, frozen=True, tag="arrived"):
+    """The engine accepted a socket from one of its listeners."""
+
+    cid: int
+    accepted: Arrival
+
+
+class ConnectReceived(_Tagged, frozen=True, tag="connect"):
+    """A CONNECT needs authentication. The connection is paused until the control plane admits or closes it."""
+
+    cid: int
+    json: bytes
+    accepted: Arrival | None
+
+
+class ClientAdmitted(_Tagged, frozen=True, tag="admitted"):
+    """The engine admitted an anonymous client without consulting the control plane."""
+
+    cid: int
+    account: int
+
+
+class ClientInfoReceived(_Tagged, frozen=True, tag="info"):
+    """A client sent INFO."""
+
+    cid: int
+    json: bytes
+
+
+class PeerInfoReceived(_Tagged, frozen=True, tag="peer"):
+    """A route, gateway, leafnode or role link sent INFO."""
+
+    cid: int
+    json: bytes
+
+
+class PeerErrorReceived(_Tagged, frozen=True, tag="peer_error"):
+    """A leafnode sent -ERR."""
+
+    cid: int
+    text: bytes
+
+
+class FinalStats(NamedTuple):
+    """A connection's counters at the time it closed."""
+
+    traffic: Traffic = Traffic(0, 0, 0, 0)
+    stalls: int = 0
+    subscriptions: int = 0
+    pending_bytes: int = 0
+    opened_ns: int = 0
+    last_input_ns: int = 0
+    rtt_ns: int = 0
+
+
+class ConnectionClosed(_Tagged, frozen=True, tag="closed"):
+    """A connection closed. `metadata` is empty unless it had been admitted."""
+
+    cid: int
+    account: int
+    reason: CloseReason
+    detail: str
+    stats: FinalStats
+    subscriptions: list[SubscriptionView]
+    metadata: bytes
+    accepted: Arrival | None
+
+
+class Delivery(_Tagged, frozen=True, tag="deliver"):
+    """A message for the control-plane subscription with this `tag`. `data` is the header block followed by the payload."""
+
+    tag: int
+    account: int
+    sender: int
+    subject: bytes
+    reply: bytes
+    header_bytes: int
+    data: bytes
+
+    @property
+    def headers(self) -> bytes:
+        """The raw header block; empty if the message has none."""
+        return self.data[: self.header_bytes]
+
+    @property
+    def payload(self) -> bytes:
+        """The message without its header block."""
+        return self.data[self.header_bytes :]
+
+
+class EgressStep(_Tagged, frozen=True, tag="eg"):
+    """A traced message matched a subscription. `account` is None within the publisher's account."""
+
+    account: int | None
+    cid: int
+    subject: bytes
+    queue: bytes
+
+
+class StreamExportStep(_Tagged, frozen=True, tag="se"):
+    """A traced message entered `account` through a stream export."""
+
+    account: int
+    to_subject: bytes
+
+
+class ServiceImportStep(_Tagged, frozen=True, tag="si"):
+    """A traced request entered `account` through a service import."""
+
+    account: int
+    from_subject: bytes
+    to_subject: bytes
+
+
+TraceStep: TypeAlias = EgressStep | StreamExportStep | ServiceImportStep
+
+
+class TraceSubjects(NamedTuple):
+    """The `Nats-Trace-Dest` subject, and the message's subject before and after mapping."""
+
+    destination: bytes
+    published: bytes
+    mapped: bytes
+
+
+class MessageTraced(_Tagged, frozen=True, tag="traced"):
+    """The engine routed a message that requests a trace."""
+
+    cid: int
+    account: int
+    subjects: TraceSubjects
+    headers: bytes
+    size_bytes: int
+    gzip: bool
+    steps: list[TraceStep]
+    omitted_steps: int
+
+
+class PermissionViolation(_Tagged, frozen=True, tag="violation"):
+    """The engine denied a publish or a subscription."""
+
+    cid: int
+    kind: Literal["publish", "reply", "subscribe"]
+    subject: bytes
+    queue: bytes
+    sid: bytes
+
+
+class AutoUnsubscribed(_Tagged, frozen=True, tag="spent"):
+    """A subscription reached the message limit of its UNSUB."""
+
+    cid: int
+    sid: bytes
+    limit: int
+
+
+class Requestor(NamedTuple):
+    """The client that sent a sampled service request. `info` is JSON."""
+
+    info: bytes
+    rtt_ns: int
+    trace_headers: bytes
+
+
+class Responder(NamedTuple):
+    """The local client that responded to a sampled service request."""
+
+    cid: int
+    metadata: bytes
+    rtt_ns: int
+
+
+class LatencySampled(_Tagged, frozen=True, tag="served"):
+    """A service request with latency tracking ended with this HTTP-style `status`."""
+
+    account: int
+    results_subject: bytes
+    status: int
+    requestor: Requestor
+    elapsed_ns: int
+    responder: Responder | None
+
+
+class InterestChanged(_Tagged, frozen=True, tag="interest"):
+    """A watched subject gained its first subscriber or lost its last."""
+
+    watch: int
+    interested: bool
+
+
+class SlowConsumer(_Tagged, frozen=True, tag="slow"):
+    """A log line about a connection that does not keep up with its output."""
+
+    cid: int
+    text: str
+
+
+class ProtocolTrace(_Tagged, frozen=True, tag="trace"):
+    """One protocol line for the trace log (`-V`)."""
+
+    cid: int
+    arrow: str
+    line: bytes
+    payload: bytes | None
+
+
+Event: TypeAlias = (
+    ConnectionAccepted | ConnectReceived | ClientAdmitted | ClientInfoReceived | PeerInfoReceived | PeerErrorReceived
+    | ConnectionClosed | Delivery | MessageTraced | PermissionViolation | AutoUnsubscribed | LatencySampled
+    | InterestChanged | SlowConsumer | ProtocolTrace
+)
+
+_TYPES: Final[dict[object, type[Event]]] = {kind.__struct_config__.tag: kind for kind in get_args(Event)}
+
+
+def decode_event(raw: tuple[object, ...]) -> Event:
+    """Convert a tuple from the native module, checking every field's type."""
+    return convert(raw, _TYPES[raw[0]])
