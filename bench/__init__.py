@@ -1,1 +1,1 @@
-"""natsfleet beside nats-server: the same load on both, in turn, as ratios. `bench/compare` is the command."""
+"""Benchmarks that alternate the same load between natsfleet and nats-server and report ratios. Run `bench/compare`."""

@@ -1,8 +1,8 @@
-"""Clients that behave badly, one kind at a time, for as long as they are told.
+"""Misbehaving clients for load tests.
 
     python -m bench.attacks NAME HOST PORT SECONDS [CONNECTIONS [PAUSE]]
 
-Each runs in one thread with plain sockets. They are meant to cost the server work, not to be fast themselves.
+Each attack runs in one thread on plain sockets. It is designed to be expensive for the server, not to be fast.
 """
 
 from __future__ import annotations
@@ -17,21 +17,20 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-HELLO: Final = b'CONNECT {"verbose":false}\r\n'
+CONNECT: Final = b'CONNECT {"verbose":false}\r\n'
 RECEIVE_BYTES: Final = 1 << 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Attack:
-    """`connections` of them send `opening` and then pieces made by `piece` for ever, again after they were cut.
+    """Clients that send `preamble` and then chunks from `next_chunk`, and reconnect when disconnected.
 
-    With `reads` what the server says is read; `pause_s` is waited between two pieces of the same connection,
-    and before it is opened again.
+    With `reads`, they read the server's output. They wait `pause_s` between chunks and before reconnecting.
     """
 
     connections: int
-    opening: bytes = HELLO
-    piece: Callable[[int], bytes]
+    preamble: bytes = CONNECT
+    next_chunk: Callable[[int], bytes]
     reads: bool = True
     pause_s: float = 0.0
 
@@ -41,7 +40,7 @@ def _noise(number: int) -> bytes:
 
 
 def _churn(number: int) -> bytes:
-    """Wildcards that come and go make the server forget what it knows about subjects."""
+    """Add and remove wildcard subscriptions to invalidate the server's match cache."""
     return b"".join(b"SUB churn.%d.* %d\r\nUNSUB %d\r\n" % (number + at, at, at) for at in range(200))
 
 
@@ -54,13 +53,13 @@ def _deep_subject(number: int) -> bytes:
     return b"PUB " + subject + b" 0\r\n\r\n"
 
 
-def _deep_patterns() -> bytes:
+def _deep_wildcards() -> bytes:
     lines = []
     for at in range(500):
         tokens = [b"a"] * 2000
         tokens[at] = b"*"
         lines.append(b"SUB " + b".".join(tokens) + b".* %d\r\n" % at)
-    return HELLO + b"".join(lines)
+    return CONNECT + b"".join(lines)
 
 
 _PINGS: Final = b"PING\r\n" * 5000
@@ -68,28 +67,28 @@ _LARGE: Final = b"PUB nobody 900000\r\n" + b"x" * 900_000 + b"\r\n"
 _SMALL: Final = b"PUB nobody 10\r\n0123456789\r\n" * 5000
 
 ATTACKS: Final = {
-    "noise": Attack(connections=20, opening=b"", piece=_noise),
+    "noise": Attack(connections=20, preamble=b"", next_chunk=_noise),
     "half-frame": Attack(
-        connections=20, piece=lambda number: b"PUB half 900000\r\n" + b"x" * (number % 5000), pause_s=0.01
+        connections=20, next_chunk=lambda number: b"PUB half 900000\r\n" + b"x" * (number % 5000), pause_s=0.01
     ),
-    "endless-line": Attack(connections=20, opening=b"SUB ", piece=lambda _: b"a" * 65536),
-    "pings-unread": Attack(connections=20, piece=lambda _: _PINGS, reads=False),
-    "pings": Attack(connections=20, piece=lambda _: _PINGS),
-    "flood-small": Attack(connections=20, piece=lambda _: _SMALL),
-    "flood-large": Attack(connections=20, piece=lambda _: _LARGE),
-    "wildcard-churn": Attack(connections=20, piece=_churn),
-    "new-subjects": Attack(connections=20, piece=_new_subjects),
-    "deep-subjects": Attack(connections=4, opening=_deep_patterns(), piece=_deep_subject),
-    "storm": Attack(connections=50, piece=lambda _: b"NONSENSE\r\n"),
-    "silent": Attack(connections=5000, opening=b"", piece=lambda _: b"", pause_s=1.0),
+    "endless-line": Attack(connections=20, preamble=b"SUB ", next_chunk=lambda _: b"a" * 65536),
+    "pings-unread": Attack(connections=20, next_chunk=lambda _: _PINGS, reads=False),
+    "pings": Attack(connections=20, next_chunk=lambda _: _PINGS),
+    "flood-small": Attack(connections=20, next_chunk=lambda _: _SMALL),
+    "flood-large": Attack(connections=20, next_chunk=lambda _: _LARGE),
+    "wildcard-churn": Attack(connections=20, next_chunk=_churn),
+    "new-subjects": Attack(connections=20, next_chunk=_new_subjects),
+    "deep-subjects": Attack(connections=4, preamble=_deep_wildcards(), next_chunk=_deep_subject),
+    "storm": Attack(connections=50, next_chunk=lambda _: b"NONSENSE\r\n"),
+    "silent": Attack(connections=5000, preamble=b"", next_chunk=lambda _: b"", pause_s=1.0),
     "drip": Attack(
-        connections=1000, opening=b"", piece=lambda number: b"PUB a 1000\r\n"[number % 12 :][:1], pause_s=0.2
+        connections=1000, preamble=b"", next_chunk=lambda number: b"PUB a 1000\r\n"[number % 12 :][:1], pause_s=0.2
     ),
 }
 
 
 class Attacker:
-    """One connection that is opened again whenever it ends."""
+    """A connection that reconnects whenever it is closed."""
 
     def __init__(self, attack: Attack, address: tuple[str, int], selector: selectors.BaseSelector) -> None:
         self._attack = attack
@@ -99,7 +98,7 @@ class Attacker:
         self._open()
 
     def _open(self) -> None:
-        self._waiting = self._attack.opening
+        self._pending = self._attack.preamble
         self._is_open = True
         self.due_s = 0.0
         self._socket = socket.socket()
@@ -111,7 +110,7 @@ class Attacker:
         return selectors.EVENT_WRITE | (selectors.EVENT_READ if self._attack.reads else 0)
 
     def act(self, ready: int) -> None:
-        """Reads and writes what is possible."""
+        """Read and write without blocking."""
         try:
             if ready & selectors.EVENT_READ and not self._socket.recv(RECEIVE_BYTES):
                 raise ConnectionResetError
@@ -129,17 +128,17 @@ class Attacker:
                 self._open()
 
     def _write(self) -> None:
-        if not self._waiting:
+        if not self._pending:
             self._number += 1
-            self._waiting = self._attack.piece(self._number)
+            self._pending = self._attack.next_chunk(self._number)
             if self._attack.pause_s:
                 self.due_s = time.monotonic() + self._attack.pause_s
                 self._selector.modify(self._socket, selectors.EVENT_READ, self)
-        if self._waiting:
-            self._waiting = self._waiting[self._socket.send(self._waiting) :]
+        if self._pending:
+            self._pending = self._pending[self._socket.send(self._pending) :]
 
     def wake(self, now_s: float) -> None:
-        """Goes on after a pause."""
+        """Resume if the pause has ended."""
         if not self.due_s or self.due_s > now_s:
             return
         self.due_s = 0.0
@@ -151,7 +150,7 @@ class Attacker:
 
 
 def run(attack: Attack, address: tuple[str, int], seconds: float) -> None:
-    """Attacks for so long."""
+    """Run an attack for `seconds`."""
     selector = selectors.DefaultSelector()
     attackers = [Attacker(attack, address, selector) for _ in range(attack.connections)]
     end_s = time.monotonic() + seconds

@@ -1,6 +1,6 @@
-"""The cases of the benchmark: a name, and how the load generator is asked to make that load.
+"""Benchmark cases: names and load generator arguments.
 
-Names are KIND-SHAPE-SIZE, as `docs/benchmark.md` lists them. Pure: nothing is run or read here.
+Names have the form KIND-SHAPE-SIZE. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -10,19 +10,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from bench.bonds import Bond
+from bench.topologies import Topology
 
 Kind = Literal["flow", "request", "store", "deliver", "idle", "storm", "interest", "startup"]
 Transport = Literal["tcp", "tls", "ws"]
-# When streams are brought to disk: before messages are acknowledged, or as it is the server's default,
-# which is the same thing with ours.
+# Fsync before every ack, or use the server's default. The two are the same in natsfleet.
 Sync = Literal["always", "default"]
 
 SIZES = (16, 128, 1024, 8192, 65536)
 SUBJECTS = 10_000
 IDLE_CONNECTIONS = 5_000
 INTEREST_SUBSCRIPTIONS = 100_000
-BOND_SIZES = (128, 1024)
+TOPOLOGY_SIZES = (128, 1024)
 STREAM_SIZES = (128, 1024)
 CIPHERS = ("aes", "chachapoly")
 STREAM_SYNCS: tuple[Sync, ...] = ("always", "default")
@@ -44,14 +43,14 @@ _FLOWS: tuple[tuple[str, Transport, str], ...] = (
 )
 
 # Publishers are on one server of two, subscribers on the other.
-_BOND_FLOWS: tuple[tuple[Bond, str, str], ...] = (
+_TOPOLOGY_FLOWS: tuple[tuple[Topology, str, str], ...] = (
     ("route", "1x1", "--shape fan"),
     ("route", "8x8", "--shape pairs --publishers 8 --subscribers 8"),
     ("leaf", "1x1", "--shape fan"),
     ("gateway", "1x1", "--shape fan"),
 )
 
-_REPLICAS: tuple[tuple[str, Bond | None, tuple[str, ...]], ...] = (
+_REPLICAS: tuple[tuple[str, Topology | None, tuple[str, ...]], ...] = (
     ("r1", None, ()),
     ("r3", "three", ("--replicas", "3")),
 )
@@ -61,42 +60,42 @@ _STORE_FLOWS: tuple[tuple[str, str], ...] = (("sync", "--in-flight 1"), ("async"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """One load, and the servers' listeners it needs."""
+    """A load and the server setup that it needs."""
 
     name: str
     kind: Kind
     transport: Transport = "tcp"
     load: tuple[str, ...] = ()
-    # How the servers that it needs are joined; without it, it needs one.
-    bond: Bond | None = None
-    # Servers keep streams, and bring them to disk so; without it, they keep none.
+    # None for a single server.
+    topology: Topology | None = None
+    # The JetStream fsync mode, or None to disable JetStream.
     sync: Sync | None = None
-    # With this cipher; without it, files are plain.
+    # The cipher for encryption at rest, or empty for none.
     cipher: str = ""
 
     @property
     def timed(self) -> bool:
-        """Whether the load runs for a given time, rather than for a given number of things."""
+        """Whether the load runs for a fixed time rather than a fixed count."""
         return self.kind in ("flow", "request", "store", "storm")
 
     @property
     def warmed_up(self) -> bool:
-        """Whether the generator runs the load unmeasured for a moment first."""
+        """Whether the load has a warm-up phase."""
         return self.kind in ("flow", "request", "store")
 
     @property
     def two_ended(self) -> bool:
-        """Whether the load has one end on the first of several servers and one on the last."""
+        """Whether senders connect to the first server and receivers to the last."""
         return self.kind in ("flow", "request", "deliver", "interest")
 
     @property
     def fresh_servers(self) -> bool:
-        """Whether each round needs servers that have not served yet: memory once used stays with a process."""
+        """Whether each round needs new servers, because a process retains memory once used."""
         return self.kind == "idle"
 
 
 def all_cases() -> tuple[Case, ...]:
-    """Every case, in the order in which they run."""
+    """Return all cases in run order."""
     flows = [_flow(name, transport, load, size) for name, transport, load in _FLOWS for size in SIZES]
     requests = [
         Case(name=f"request-{count}x1-16", kind="request", load=("--connections", str(count), "--size", "16"))
@@ -104,51 +103,58 @@ def all_cases() -> tuple[Case, ...]:
     ]
     idle = Case(name=f"idle-{IDLE_CONNECTIONS}", kind="idle", load=("--connections", str(IDLE_CONNECTIONS)))
     storm, startup = Case(name="storm", kind="storm"), Case(name="startup", kind="startup")
-    return (*flows, *requests, idle, storm, startup, *_bond_cases(), *_stream_cases())
+    return (*flows, *requests, idle, storm, startup, *_topology_cases(), *_stream_cases())
 
 
 def select(patterns: Sequence[str], cases: Iterable[Case]) -> tuple[Case, ...]:
-    """The cases that any of the patterns names (`*` and `?` allowed), all without patterns.
+    """Return the cases that match any glob pattern, or all cases if there are no patterns.
 
-    Raises LookupError for a pattern that names none.
+    Raise LookupError if a pattern matches nothing.
     """
     known = tuple(cases)
     for pattern in patterns:
         if not any(fnmatch.fnmatchcase(case.name, pattern) for case in known):
-            raise LookupError(f"no case is named {pattern!r}; there are: {', '.join(case.name for case in known)}")
+            raise LookupError(f"no case matches {pattern!r}; available cases: {', '.join(case.name for case in known)}")
     return tuple(
         case for case in known if not patterns or any(fnmatch.fnmatchcase(case.name, pattern) for pattern in patterns)
     )
 
 
-def _bond_cases() -> tuple[Case, ...]:
+def _topology_cases() -> tuple[Case, ...]:
     flows = [
-        Case(name=f"{bond}-{shape}-{size}", kind="flow", load=(*load.split(), "--size", str(size)), bond=bond)
-        for bond, shape, load in _BOND_FLOWS
-        for size in BOND_SIZES
+        Case(
+            name=f"{topology}-{shape}-{size}", kind="flow", load=(*load.split(), "--size", str(size)), topology=topology
+        )
+        for topology, shape, load in _TOPOLOGY_FLOWS
+        for size in TOPOLOGY_SIZES
     ]
-    bonds = dict.fromkeys(bond for bond, _, _ in _BOND_FLOWS)
+    topologies = dict.fromkeys(topology for topology, _, _ in _TOPOLOGY_FLOWS)
     requests = [
-        Case(name=f"{bond}-request-1x1-16", kind="request", load=("--connections", "1", "--size", "16"), bond=bond)
-        for bond in bonds
+        Case(
+            name=f"{topology}-request-1x1-16",
+            kind="request",
+            load=("--connections", "1", "--size", "16"),
+            topology=topology,
+        )
+        for topology in topologies
     ]
     count = INTEREST_SUBSCRIPTIONS
     name, load = f"route-interest-{count // 1000}k", ("--subscriptions", str(count))
-    return (*flows, *requests, Case(name=name, kind="interest", load=load, bond="route"))
+    return (*flows, *requests, Case(name=name, kind="interest", load=load, topology="route"))
 
 
 def _stream_cases() -> tuple[Case, ...]:
-    """Streams with one replica, with three on as many servers, in memory, and encrypted; then what consumers deliver."""
+    """Return the JetStream cases: R1, R3, memory and encrypted publishing, then consumer delivery."""
     stored = [
         Case(
-            name=f"js-{place}-{pace}-{size}-{sync}",
+            name=f"js-{replication}-{mode}-{size}-{sync}",
             kind="store",
-            load=(*load.split(), *more, "--size", str(size)),
-            bond=bond,
+            load=(*load.split(), *extra_flags, "--size", str(size)),
+            topology=topology,
             sync=sync,
         )
-        for place, bond, more in _REPLICAS
-        for pace, load in _STORE_FLOWS
+        for replication, topology, extra_flags in _REPLICAS
+        for mode, load in _STORE_FLOWS
         for size in STREAM_SIZES
         for sync in STREAM_SYNCS
     ]
@@ -174,12 +180,12 @@ def _stream_cases() -> tuple[Case, ...]:
     ]
     delivered = [
         Case(
-            name=f"js-{way}-{size}",
+            name=f"js-{consumer_type}-{size}",
             kind="deliver",
-            load=("--way", way, "--messages", str(_DELIVERIES[size]), "--size", str(size)),
+            load=("--way", consumer_type, "--messages", str(_DELIVERIES[size]), "--size", str(size)),
             sync="default",
         )
-        for way in ("pull", "push")
+        for consumer_type in ("pull", "push")
         for size in STREAM_SIZES
     ]
     return (*stored, *in_memory, *encrypted, *delivered)

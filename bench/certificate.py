@@ -10,14 +10,14 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CertificateFiles:
-    """Where certificate and key lie, in PEM."""
+    """Paths of a PEM certificate and its key."""
 
     certificate: Path
     key: Path
 
 
-def write_certificate(folder: Path) -> CertificateFiles:
-    """Makes a self-signed P-256 certificate that is valid for two days. Raises ImportError without `cryptography`."""
+def write_certificate(directory: Path) -> CertificateFiles:
+    """Write a self-signed P-256 certificate valid for two days. Raise ImportError if `cryptography` is missing."""
     # Only the TLS cases need the package.
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
@@ -40,7 +40,7 @@ def write_certificate(folder: Path) -> CertificateFiles:
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
     )
-    files = CertificateFiles(certificate=folder / "certificate.pem", key=folder / "key.pem")
+    files = CertificateFiles(certificate=directory / "certificate.pem", key=directory / "key.pem")
     files.certificate.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     files.key.write_bytes(
         key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())

@@ -1,4 +1,4 @@
-"""One line for each recorded run, in `bench/history.ndjson`: where, when and with what result."""
+"""Records benchmark runs in `bench/history.ndjson`, one per line."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from bench.prerequisites import REPOSITORY
 HISTORY = REPOSITORY / "bench" / "history.ndjson"
 
 
-def entry(
+def build_entry(
     rows: Sequence[Mapping[str, Any]],
     *,
     commit: str,
@@ -24,7 +24,7 @@ def entry(
     nats_server: str,
     rounds: int,
 ) -> dict[str, Any]:
-    """What is kept of a run."""
+    """Build the history entry for a run."""
     return {
         "commit": commit,
         "date": date,
@@ -36,29 +36,29 @@ def entry(
 
 
 def append(path: Path, line: Mapping[str, Any]) -> None:
-    """Adds one line."""
+    """Append an entry as one line of JSON."""
     with path.open("a") as file:
         file.write(json.dumps(line, separators=(",", ":")) + "\n")
 
 
 def current_commit() -> str:
-    """The commit that is checked out, marked with + when the tree differs from it."""
+    """Return the current commit hash, followed by `+` if the tree is dirty."""
     commit = _git("rev-parse", "HEAD")
     return f"{commit}+" if _git("status", "--porcelain", "--untracked-files=no") else commit
 
 
 def current_date() -> str:
-    """Now, in UTC, to the second."""
+    """Return the current UTC time in ISO 8601, to the second."""
     return datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds")
 
 
-def this_machine() -> dict[str, Any]:
-    """Processor and cores."""
+def machine_info() -> dict[str, Any]:
+    """Return the CPU model and core count."""
     return {"cpu": cpu_model(Path("/proc/cpuinfo").read_text()), "cores": os.cpu_count()}
 
 
 def cpu_model(cpuinfo: str) -> str:
-    """The processor's name out of the text of /proc/cpuinfo, "unknown" when it has none."""
+    """Return the CPU model from the contents of /proc/cpuinfo, or "unknown"."""
     for line in cpuinfo.splitlines():
         name, _, value = line.partition(":")
         if name.strip() == "model name":
@@ -67,5 +67,5 @@ def cpu_model(cpuinfo: str) -> str:
 
 
 def _git(*arguments: str) -> str:
-    done = subprocess.run(["git", *arguments], cwd=REPOSITORY, capture_output=True, text=True, check=False)
-    return done.stdout.strip() if done.returncode == 0 else "unknown"
+    result = subprocess.run(["git", *arguments], cwd=REPOSITORY, capture_output=True, text=True, check=False)
+    return result.stdout.strip() if result.returncode == 0 else "unknown"

@@ -1,12 +1,10 @@
-"""What an attack costs a neighbour: requests and replies beside each kind of attack, and undisturbed.
+"""Measures request latency with and without each kind of misbehaving client.
 
-    .venv/bin/python -m bench.hostile [--server ours|theirs] [--attack NAME ...] [--connections N [--pause S]]
-                                     [--seconds S]
+    python -m bench.hostile [--server ours|theirs] [--attack NAME ...] [--connections N [--pause S]] [--seconds S]
 
-Prints the p50 and p99 of the round trip, undisturbed and during the attack, their factor, and how far the server's memory
-grew. Attack, load generator and server share the processors of this machine; on a small one that alone costs something,
-which the row `busy` shows: the attacker computes and does not talk to the server at all. In the row `blocked` nobody
-attacks, but our control plane, the thread that runs Python, stands still meanwhile.
+Prints p50 and p99 round-trip times before and during each attack, the p99 ratio and the server's memory growth. The
+attacker, generator and server share this machine's CPUs. The `busy` row shows the cost of that alone: its attacker only
+burns CPU. The `blocked` row has no attacker, but suspends natsfleet's Python control plane thread.
 """
 
 from __future__ import annotations
@@ -22,10 +20,10 @@ from pathlib import Path
 from typing import Any
 
 from bench.attacks import ATTACKS
-from bench.bonds import HOST
 from bench.paused_thread import paused_thread
 from bench.prerequisites import REPOSITORY, find_nats_server, load_generator, our_command
-from bench.servers import Launch, Server, Team
+from bench.servers import LaunchSpec, Server, ServerGroup
+from bench.topologies import HOST
 
 BUSY = "busy"
 BLOCKED = "blocked"
@@ -37,91 +35,89 @@ MEGABYTE = 1 << 20
 
 
 def measure(generator: Path, server: Server, seconds: float) -> dict[str, Any]:
-    """One connection asks, one answers, one request at a time."""
+    """Measure latency with one requester, one responder and one request in flight."""
     command = [generator, "request", "--addr", server.address, "--size", "16", "--seconds", str(seconds)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_GENERATOR_SECONDS_MAX)
-    report: dict[str, Any] = json.loads(done.stdout or "{}")
+    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=_GENERATOR_SECONDS_MAX)
+    report: dict[str, Any] = json.loads(result.stdout or "{}")
     if "p99_us" not in report:
-        raise server.failure(f"the load generator says {done.stdout!r} {done.stderr!r}")
+        raise server.failure(f"the load generator failed: {result.stdout!r} {result.stderr!r}")
     return report
 
 
-def resident_bytes(server: Server | Team) -> int:
-    """Memory of a server's processes together, or of several servers."""
+def resident_bytes(server: Server | ServerGroup) -> int:
+    """Return the total RSS of all server processes."""
     pages = (int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in server.processes())
     return sum(pages) * resource.getpagesize()
 
 
-def control_plane(server: Server) -> int:
-    """The thread of our router that runs Python: its first."""
+def control_plane_thread(server: Server) -> int:
+    """Return the ID of the router's main thread, which runs Python."""
     for pid in server.processes():
         if Path(f"/proc/{pid}/comm").read_text().strip() == "nf-router":
             return pid
-    raise server.failure("no process is a router of ours")
+    raise server.failure("no natsfleet router process found")
 
 
-def attacker(name: str, server: Server, seconds: float, shape: Sequence[str]) -> subprocess.Popen[bytes]:
-    """The process that attacks for so long."""
+def start_attacker(name: str, server: Server, seconds: float, extra_args: Sequence[str]) -> subprocess.Popen[bytes]:
+    """Start a process that runs the attack for `seconds`."""
     if name == BUSY:
         return subprocess.Popen([sys.executable, "-c", _BUSY_PROGRAM, str(seconds)])
     command = [sys.executable, "-m", "bench.attacks", name, HOST, str(server.load_port), str(seconds)]
-    return subprocess.Popen([*command, *shape], cwd=REPOSITORY)
+    return subprocess.Popen([*command, *extra_args], cwd=REPOSITORY)
 
 
-def compare(name: str, launch: Launch, generator: Path, seconds: float, shape: Sequence[str]) -> str:
-    """One row of the table."""
+def compare(name: str, launch: LaunchSpec, generator: Path, seconds: float, extra_args: Sequence[str]) -> str:
+    """Measure one attack and return its table row."""
     with Server(launch, "tcp") as server:
-        quiet = measure(generator, server, seconds)
+        baseline = measure(generator, server, seconds)
         before = resident_bytes(server)
         if name == BLOCKED:
-            # Who asks and answers is admitted by the engine, which needs nobody for it.
-            with paused_thread(control_plane(server)):
-                return row(name, quiet, measure(generator, server, seconds), 0)
-        attacking = attacker(name, server, seconds + 2 * _START_SECONDS, shape)
+            # The engine accepts these clients without the control plane.
+            with paused_thread(control_plane_thread(server)):
+                return format_row(name, baseline, measure(generator, server, seconds), 0)
+        process = start_attacker(name, server, seconds + 2 * _START_SECONDS, extra_args)
         try:
             measure(generator, server, _START_SECONDS)
-            disturbed = measure(generator, server, seconds)
-            grown = resident_bytes(server) - before
+            under_attack = measure(generator, server, seconds)
+            memory_growth = resident_bytes(server) - before
         finally:
-            attacking.kill()
-            attacking.wait()
-    return row(name, quiet, disturbed, grown)
+            process.kill()
+            process.wait()
+    return format_row(name, baseline, under_attack, memory_growth)
 
 
-def row(name: str, quiet: dict[str, Any], disturbed: dict[str, Any], grown: int) -> str:
-    """A line of the table."""
-    factor = disturbed["p99_us"] / quiet["p99_us"]
-    columns = (quiet["p50_us"], quiet["p99_us"], disturbed["p50_us"], disturbed["p99_us"])
+def format_row(name: str, baseline: dict[str, Any], under_attack: dict[str, Any], memory_growth: int) -> str:
+    """Format one table row."""
+    factor = under_attack["p99_us"] / baseline["p99_us"]
+    columns = (baseline["p50_us"], baseline["p99_us"], under_attack["p50_us"], under_attack["p99_us"])
     figures = "  ".join(f"{figure:9.0f}" for figure in columns)
-    return f"{name:16} {figures}  {factor:7.2f}  {grown / MEGABYTE:8.1f}"
+    return f"{name:16} {figures}  {factor:7.2f}  {memory_growth / MEGABYTE:8.1f}"
 
 
 def main() -> None:
-    """Runs the attacks that were asked for."""
+    """Run the selected attacks."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", choices=["ours", "theirs"], default="ours")
     parser.add_argument(
         "--attack", nargs="*", default=[BUSY, *ATTACKS], help=f"{BUSY}, {BLOCKED} (ours only), {', '.join(ATTACKS)}"
     )
-    parser.add_argument("--connections", type=int, help="how many attack at a time, instead of what each attack has")
-    parser.add_argument(
-        "--pause", type=float, help="seconds that each of them rests between two pieces (needs --connections)"
-    )
+    parser.add_argument("--connections", type=int, help="number of attacking connections (default: per attack)")
+    parser.add_argument("--pause", type=float, help="seconds between writes on each connection (needs --connections)")
     parser.add_argument("--seconds", type=float, default=3.0)
     arguments = parser.parse_args()
     if arguments.pause is not None and arguments.connections is None:
         parser.error("--pause needs --connections")
-    shape = [str(value) for value in (arguments.connections, arguments.pause) if value is not None]
+    extra_args = [str(value) for value in (arguments.connections, arguments.pause) if value is not None]
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(_DESCRIPTORS, hard), hard))
     generator = load_generator()
     command = our_command() if arguments.server == "ours" else (str(find_nats_server()),)
     print("                     quiet, microseconds   attacked              factor    memory")
     print("attack                 p50        p99        p50        p99     of p99   grows MB")
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         for name in arguments.attack:
-            launch = Launch(label=arguments.server, command=command, folder=Path(folder))
-            print(compare(name, launch, generator, arguments.seconds, shape), flush=True)
+            launch = LaunchSpec(label=arguments.server, command=command, directory=Path(directory))
+            print(compare(name, launch, generator, arguments.seconds, extra_args), flush=True)
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
-"""Stops one thread of another process for a while, and leaves its other threads running.
+"""Suspends one thread of another process while its other threads keep running.
 
-A debugger's means (ptrace) are used, so that the server needs no door for it. The kernel lets a thread go on by itself
-when the process that stopped it dies.
+This uses ptrace, so the server needs no test hook. The kernel resumes the thread if the tracer dies.
 """
 
 from __future__ import annotations
@@ -26,12 +25,12 @@ _libc.ptrace.restype = ctypes.c_long
 def _ptrace(request: int, thread: int) -> None:
     if _libc.ptrace(request, thread, None, None) != 0:
         number = ctypes.get_errno()
-        raise OSError(number, f"ptrace of thread {thread}: {os.strerror(number)}; this needs the right to debug")
+        raise OSError(number, f"ptrace of thread {thread}: {os.strerror(number)}; ptrace permission is required")
 
 
 @contextmanager
 def paused_thread(thread: int) -> Iterator[None]:
-    """The thread stands still inside the block. Enter and leave it on the same thread of this process."""
+    """Suspend the thread within the block. Enter and exit the block on the same thread."""
     _ptrace(PTRACE_SEIZE, thread)
     _ptrace(PTRACE_INTERRUPT, thread)
     os.waitpid(thread, WAIT_FOR_THREADS)
@@ -42,6 +41,6 @@ def paused_thread(thread: int) -> Iterator[None]:
 
 
 def cpu_ticks(pid: int) -> int:
-    """The processor time that a process has used, in clock ticks."""
+    """Return a process's CPU time in clock ticks."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return int(fields[11]) + int(fields[12])

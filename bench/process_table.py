@@ -1,4 +1,4 @@
-"""Which processes belong to a server, and what CPU time they have used, read from /proc."""
+"""Process trees and CPU times from /proc."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessStat:
-    """What /proc/PID/stat says, as far as it is needed here; CPU time in clock ticks."""
+    """Selected fields of /proc/PID/stat."""
 
     pid: int
     parent: int
@@ -18,11 +18,14 @@ class ProcessStat:
 
 
 def parse_stat(text: str) -> ProcessStat:
-    """Reads one line of /proc/PID/stat; the name in it may hold blanks and brackets. Raises ValueError."""
+    """Parse /proc/PID/stat, whose name field may contain spaces and parentheses.
+
+    Raise ValueError if it is malformed.
+    """
     head, separator, tail = text.rpartition(")")
     fields = tail.split()
     if not separator or len(fields) < 13:
-        raise ValueError(f"not a line of /proc/PID/stat: {text!r}")
+        raise ValueError(f"malformed /proc/PID/stat line: {text!r}")
     return ProcessStat(
         pid=int(head.split("(", 1)[0]),
         parent=int(fields[1]),
@@ -31,7 +34,7 @@ def parse_stat(text: str) -> ProcessStat:
 
 
 def descendants(root: int, stats: Iterable[ProcessStat]) -> tuple[int, ...]:
-    """`root` and every process below it, sorted; empty when `root` is not there."""
+    """Return `root` and its descendants, sorted, or nothing if `root` does not exist."""
     children: dict[int, list[int]] = {}
     present = set()
     for stat in stats:
@@ -40,17 +43,17 @@ def descendants(root: int, stats: Iterable[ProcessStat]) -> tuple[int, ...]:
     if root not in present:
         return ()
     found = {root}
-    waiting = [root]
-    while waiting:
-        for child in children.get(waiting.pop(), ()):
+    stack = [root]
+    while stack:
+        for child in children.get(stack.pop(), ()):
             if child not in found:
                 found.add(child)
-                waiting.append(child)
+                stack.append(child)
     return tuple(sorted(found))
 
 
 def read_all() -> Mapping[int, ProcessStat]:
-    """Every process of the machine that can be read now."""
+    """Return all readable processes by PID."""
     table = {}
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -58,18 +61,18 @@ def read_all() -> Mapping[int, ProcessStat]:
         try:
             stat = parse_stat((entry / "stat").read_text())
         except (OSError, ValueError):
-            continue  # it ended while we looked
+            continue  # the process exited meanwhile
         table[stat.pid] = stat
     return table
 
 
-def tree_of(root: int) -> tuple[int, ...]:
-    """The running processes of the tree below `root`, `root` included."""
+def process_tree(root: int) -> tuple[int, ...]:
+    """Return `root` and its running descendants."""
     return descendants(root, read_all().values())
 
 
 def cpu_seconds(pids: Iterable[int]) -> float:
-    """CPU time that those of the processes that still run have used since they began."""
+    """Return the total CPU time of the processes that are still running."""
     table = read_all()
     ticks = sum(table[pid].cpu_ticks for pid in pids if pid in table)
     return ticks / os.sysconf("SC_CLK_TCK")

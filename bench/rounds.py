@@ -1,4 +1,4 @@
-"""Runs the rounds of a case: ours, theirs, ours, theirs, each with the same load."""
+"""Runs the rounds of a case, alternating between the two servers."""
 
 from __future__ import annotations
 
@@ -15,32 +15,32 @@ from typing import Any
 
 from bench import process_table
 from bench.cases import Case, Sync
-from bench.rows import Side, build_row, figures
-from bench.servers import Keeping, Launch, Server, ServerFailed, Team
+from bench.results import ServerResults, build_row, extract_metrics
+from bench.servers import LaunchSpec, Server, ServerFailedError, ServerGroup, StorageSpec
 
-# Beyond the time of the load itself; opening thousands of connections belongs to it.
+# Timeout in addition to the load's duration. It covers opening thousands of connections.
 _GENERATOR_SECONDS_MAX = 60.0
 _STARTS_PER_ROUND = 3
-# A server that has just begun to serve may still start and end helpers; as long as that, and no longer, it is waited for.
+# A new server may still be starting helper processes, so wait a bounded time for its process tree to settle.
 _SETTLE_SECONDS = 0.1
 _SETTLE_SECONDS_MAX = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Pace:
-    """How many rounds, and how long each measures and warms up, in seconds."""
+class Schedule:
+    """The number of rounds, and the measurement and warm-up seconds of each."""
 
     rounds: int
     seconds: float
     warmup: float
 
 
-FULL = Pace(rounds=5, seconds=1.5, warmup=0.3)
-QUICK = Pace(rounds=3, seconds=0.8, warmup=0.2)
+FULL = Schedule(rounds=5, seconds=1.5, warmup=0.3)
+QUICK = Schedule(rounds=3, seconds=0.8, warmup=0.2)
 
 
-class RoundFailed(Exception):
-    """One round has no result. `lost` is the number of messages that are known to be missing."""
+class RoundFailedError(Exception):
+    """A round failed. `lost` is the number of messages known to be missing."""
 
     def __init__(self, text: str, lost: int = 0) -> None:
         super().__init__(text)
@@ -52,42 +52,42 @@ class Comparison:
     """The two servers and the generator that loads them."""
 
     generator: Path
-    ours: Launch
-    theirs: Launch
-    pace: Pace
+    ours: LaunchSpec
+    theirs: LaunchSpec
+    schedule: Schedule
 
     def run(self, case: Case) -> dict[str, Any]:
-        """All rounds of a case, as its row."""
-        ours, theirs = Side(), Side()
+        """Run all rounds of a case and return its result row."""
+        ours, theirs = ServerResults(), ServerResults()
         if case.kind == "startup":
-            for number in range(self.pace.rounds):
+            for number in range(self.schedule.rounds):
                 for launch, side in ((self.ours, ours), (self.theirs, theirs)):
                     _attempt(side, number, lambda launch=launch: _measure_startup(launch))
         else:
             with contextlib.ExitStack() as stack:
-                seats = [stack.enter_context(_Seat(launch, case)) for launch in (self.ours, self.theirs)]
-                for number in range(self.pace.rounds):
-                    for seat, side in zip(seats, (ours, theirs), strict=True):
-                        _attempt(side, number, lambda seat=seat: self._load(case, seat))
+                slots = [stack.enter_context(_ServerSlot(launch, case)) for launch in (self.ours, self.theirs)]
+                for number in range(self.schedule.rounds):
+                    for slot, side in zip(slots, (ours, theirs), strict=True):
+                        _attempt(side, number, lambda slot=slot: self._load(case, slot))
         return build_row(case, ours=ours, theirs=theirs)
 
-    def _load(self, case: Case, seat: _Seat) -> dict[str, float]:
-        server = seat.server()
+    def _load(self, case: Case, slot: _ServerSlot) -> dict[str, float]:
+        server = slot.server()
         before = server.processes()
         result = run_generator(self.generator_command(case, server.addresses, before), self._seconds_max())
         after = server.processes()
         if not set(before) <= set(after):
-            seat.vacate()
-            raise RoundFailed(str(server.failure("a process of the server ended during the round")))
-        # Processes that began during the round have used all their time in it.
+            slot.stop()
+            raise RoundFailedError(str(server.failure("a server process exited during the round")))
+        # Processes started during the round count with all their CPU time.
         late = process_table.cpu_seconds(set(after) - set(before))
-        return figures({**result, "server_cpu_s": result["server_cpu_s"] + late})
+        return extract_metrics({**result, "server_cpu_s": result["server_cpu_s"] + late})
 
     def _seconds_max(self) -> float:
-        return _GENERATOR_SECONDS_MAX + self.pace.seconds + self.pace.warmup
+        return _GENERATOR_SECONDS_MAX + self.schedule.seconds + self.schedule.warmup
 
     def generator_command(self, case: Case, addresses: Sequence[str], pids: Sequence[int]) -> list[str]:
-        """The generator's command line for one round."""
+        """Build the generator's command line for one round."""
         command = [str(self.generator), case.kind, *case.load, "--addr", addresses[0]]
         if len(addresses) > 1 and case.two_ended:
             command += ["--far-addr", addresses[-1]]
@@ -95,75 +95,75 @@ class Comparison:
         if case.transport == "tls" and self.ours.certificate is not None:
             command += ["--ca", str(self.ours.certificate.certificate)]
         if case.timed:
-            command += ["--seconds", str(self.pace.seconds)]
+            command += ["--seconds", str(self.schedule.seconds)]
         if case.warmed_up:
-            command += ["--warmup", str(self.pace.warmup)]
+            command += ["--warmup", str(self.schedule.warmup)]
         return command
 
 
-class _Seat:
-    """The place of one server, or of several, in a case: filled when needed, emptied when that is not to be used again."""
+class _ServerSlot:
+    """Starts one side's servers on demand and replaces them when they cannot be reused."""
 
-    def __init__(self, launch: Launch, case: Case) -> None:
+    def __init__(self, launch: LaunchSpec, case: Case) -> None:
         self._launch = launch
         self._case = case
-        self._server: Server | Team | None = None
-        self._folder: tempfile.TemporaryDirectory[str] | None = None
+        self._server: Server | ServerGroup | None = None
+        self._directory: tempfile.TemporaryDirectory[str] | None = None
 
-    def __enter__(self) -> _Seat:
+    def __enter__(self) -> _ServerSlot:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.vacate()
+        self.stop()
 
-    def server(self) -> Server | Team:
+    def server(self) -> Server | ServerGroup:
         if self._server is not None and (self._case.fresh_servers or not self._server.alive()):
-            self.vacate()
+            self.stop()
         if self._server is None:
-            launch, transport, bond = self._launch, self._case.transport, self._case.bond
-            keeping = self._keep(self._case.sync) if self._case.sync else None
-            if bond:
-                self._server = Team(launch, transport, bond=bond, keeping=keeping)
+            launch, transport, topology = self._launch, self._case.transport, self._case.topology
+            storage = self._create_storage(self._case.sync) if self._case.sync else None
+            if topology:
+                self._server = ServerGroup(launch, transport, topology=topology, storage=storage)
             else:
-                self._server = Server(launch, transport, keeping=keeping)
+                self._server = Server(launch, transport, storage=storage)
             _wait_settled(self._server)
         return self._server
 
-    def _keep(self, sync: Sync) -> Keeping:
-        self._folder = tempfile.TemporaryDirectory(dir=self._launch.folder)
-        return Keeping(folder=Path(self._folder.name), sync=sync, cipher=self._case.cipher)
+    def _create_storage(self, sync: Sync) -> StorageSpec:
+        self._directory = tempfile.TemporaryDirectory(dir=self._launch.directory)
+        return StorageSpec(directory=Path(self._directory.name), sync=sync, cipher=self._case.cipher)
 
-    def vacate(self) -> None:
+    def stop(self) -> None:
         if self._server is not None:
             self._server.stop()
             self._server = None
-        if self._folder is not None:
-            self._folder.cleanup()
-            self._folder = None
+        if self._directory is not None:
+            self._directory.cleanup()
+            self._directory = None
 
 
 def run_generator(command: Sequence[str], seconds_max: float) -> Mapping[str, Any]:
-    """One run of the generator. Raises RoundFailed when it reports an error, or nothing."""
+    """Run the generator once. Raise RoundFailedError on an error, a timeout or missing output."""
     try:
-        done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds_max)
+        completed = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds_max)
     except subprocess.TimeoutExpired:
-        raise RoundFailed(f"the generator did not finish within {seconds_max:.0f} s") from None
-    return read_result(done.stdout, done.stderr)
+        raise RoundFailedError(f"the generator did not finish within {seconds_max:.0f} s") from None
+    return parse_result(completed.stdout, completed.stderr)
 
 
-def read_result(output: str, messages: str) -> Mapping[str, Any]:
-    """The generator's JSON object. Raises RoundFailed when it holds an error or is not there."""
+def parse_result(output: str, stderr: str) -> Mapping[str, Any]:
+    """Parse the generator's JSON output. Raise RoundFailedError if it is missing or reports an error."""
     try:
         result = json.loads(output)
     except json.JSONDecodeError:
-        raise RoundFailed(f"the generator printed no result: {(output + messages).strip()[-500:]}") from None
+        raise RoundFailedError(f"the generator printed no result: {(output + stderr).strip()[-500:]}") from None
     if "error" in result:
-        raise RoundFailed(result["error"], lost=result.get("lost", 0))
+        raise RoundFailedError(result["error"], lost=result.get("lost", 0))
     return dict(result)
 
 
-def _wait_settled(server: Server | Team) -> None:
-    """Waits until the processes of the server have been the same for a moment."""
+def _wait_settled(server: Server | ServerGroup) -> None:
+    """Wait until the server's process tree stops changing."""
     end = time.monotonic() + _SETTLE_SECONDS_MAX
     before: tuple[int, ...] = ()
     while (now := server.processes()) != before and time.monotonic() < end:
@@ -171,15 +171,15 @@ def _wait_settled(server: Server | Team) -> None:
         time.sleep(_SETTLE_SECONDS)
 
 
-def _attempt(side: Side, number: int, measure: Any) -> None:
+def _attempt(side: ServerResults, number: int, measure: Any) -> None:
     try:
         side.rounds.append(measure())
-    except (RoundFailed, ServerFailed) as failure:
+    except (RoundFailedError, ServerFailedError) as failure:
         side.errors.append(f"round {number + 1}: {failure}")
         side.lost += getattr(failure, "lost", 0)
 
 
-def _measure_startup(launch: Launch) -> dict[str, float]:
+def _measure_startup(launch: LaunchSpec) -> dict[str, float]:
     seconds = []
     for _ in range(_STARTS_PER_ROUND):
         with Server(launch, "tcp") as server:

@@ -1,4 +1,7 @@
-"""Servers under measurement: started with the flags that nats-server and natsfleet share, ready at their first INFO."""
+"""Starts benchmark servers using the flags common to nats-server and natsfleet.
+
+A server is ready once it sends INFO.
+"""
 
 from __future__ import annotations
 
@@ -13,63 +16,67 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench import process_table
-from bench.bonds import HOST, Bond, Node, joined
 from bench.cases import Sync, Transport
 from bench.certificate import CertificateFiles
 from bench.prerequisites import REPOSITORY
+from bench.topologies import HOST, Node, Topology, build_nodes
 
 START_SECONDS_MAX = 20.0
 STOP_SECONDS_MAX = 10.0
-# Between two attempts to connect while a server starts.
+# Interval between connection attempts during startup.
 _ATTEMPT_SECONDS = 0.0005
 _LOG_TAIL_BYTES = 2_000
 
 
-class ServerFailed(Exception):
-    """A server did not start, or ended by itself; the text holds the end of its log."""
+class ServerFailedError(Exception):
+    """A server failed to start or exited unexpectedly. The message includes the tail of its log."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Launch:
+class LaunchSpec:
     """How to start one of the two servers."""
 
     label: str
     command: tuple[str, ...]
-    folder: Path
+    directory: Path
     certificate: CertificateFiles | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Keeping:
-    """Where servers keep streams, when they bring them to disk, and whether encrypted."""
+class StorageSpec:
+    """JetStream storage settings: directory, fsync mode and cipher."""
 
-    folder: Path
+    directory: Path
     sync: Sync
     cipher: str = ""
 
     def config(self, name: str) -> str:
-        """What the configuration of one server says of it."""
+        """Return the `jetstream` config block for one server."""
         interval = ", sync_interval: always" if self.sync == "always" else ""
         key = f", key: benchmark, cipher: {self.cipher}" if self.cipher else ""
-        return f'jetstream {{ store_dir: "{self.folder / name}"{interval}{key} }}\n'
+        return f'jetstream {{ store_dir: "{self.directory / name}"{interval}{key} }}\n'
 
 
 class Server:
     """One running server; use as a context manager, so that it never outlives the benchmark."""
 
     def __init__(
-        self, launch: Launch, transport: Transport, *, node: Node | None = None, keeping: Keeping | None = None
+        self, launch: LaunchSpec, transport: Transport, *, node: Node | None = None, storage: StorageSpec | None = None
     ) -> None:
         port = free_port()
         self.load_port = port if transport != "ws" else free_port()
         self._launch = launch
         self._name = f"{launch.label}-{node.number}" if node else launch.label
-        self._log = launch.folder / f"{self._name}.log"
-        more = (*self._flags(transport), *self._config_flags(transport, node, keeping), *(node.flags if node else ()))
-        arguments = [*launch.command, "-a", HOST, "-p", str(port), *more]
+        self._log = launch.directory / f"{self._name}.log"
+        extra_flags = (
+            *self._flags(transport),
+            *self._config_flags(transport, node, storage),
+            *(node.flags if node else ()),
+        )
+        arguments = [*launch.command, "-a", HOST, "-p", str(port), *extra_flags]
         begin = time.monotonic()
         with self._log.open("wb") as log:
-            # Its own session, so that what remains of it can be ended as one group.
+            # Use a new session, so that leftover processes can be killed as a group.
             self._process = subprocess.Popen(
                 arguments,
                 cwd=REPOSITORY,
@@ -94,37 +101,37 @@ class Server:
 
     @property
     def address(self) -> str:
-        """Where the load goes."""
+        """The address that the generator connects to."""
         return f"{HOST}:{self.load_port}"
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where the ends of the load go: all here."""
+        """The server's address as a tuple, to match `ServerGroup`."""
         return (self.address,)
 
     def alive(self) -> bool:
-        """Whether the process that was started still runs."""
+        """Return whether the main process is running."""
         return self._process.poll() is None
 
     def processes(self) -> tuple[int, ...]:
-        """The whole process tree."""
-        return process_table.tree_of(self._process.pid)
+        """Return the PIDs in the server's process tree."""
+        return process_table.process_tree(self._process.pid)
 
     def stop(self) -> None:
-        """Asks the server to end, waits, and ends it by force if it does not."""
+        """Send SIGTERM, wait, then kill any remaining processes."""
         if self.alive():
             self._process.send_signal(signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self._process.wait(STOP_SECONDS_MAX)
-        # The group is the server's own: it lives on only while one of the server's processes does.
+        # The process group belongs to this server and exists only while one of its processes does.
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
 
-    def failure(self, text: str) -> ServerFailed:
-        """What went wrong, with the end of the log."""
+    def failure(self, text: str) -> ServerFailedError:
+        """Build an error that includes the tail of the log."""
         tail = self._log.read_bytes()[-_LOG_TAIL_BYTES:].decode(errors="replace").strip()
-        return ServerFailed(f"{text}; its log ends with:\n{tail}" if tail else f"{text}; its log is empty")
+        return ServerFailedError(f"{text}; its log ends with:\n{tail}" if tail else f"{text}; its log is empty")
 
     def _flags(self, transport: Transport) -> Sequence[str]:
         if transport == "tls":
@@ -134,15 +141,15 @@ class Server:
             return ("--tls", "--tlscert", str(files.certificate), "--tlskey", str(files.key))
         return ()
 
-    def _config_flags(self, transport: Transport, node: Node | None, keeping: Keeping | None) -> Sequence[str]:
+    def _config_flags(self, transport: Transport, node: Node | None, storage: StorageSpec | None) -> Sequence[str]:
         text = node.config if node else ""
-        if keeping:
-            text += keeping.config(self._name)
+        if storage:
+            text += storage.config(self._name)
         if transport == "ws":
             text += f'websocket {{ host: "{HOST}", port: {self.load_port}, no_tls: true }}\n'
         if not text:
             return ()
-        config = self._launch.folder / f"{self._name}.conf"
+        config = self._launch.directory / f"{self._name}.conf"
         config.write_text(text)
         return ("-c", str(config))
 
@@ -151,65 +158,67 @@ class Server:
             with contextlib.suppress(OSError), socket.create_connection((HOST, port), timeout=1) as peer:
                 if peer.recv(1):
                     return time.monotonic() - begin
-            self._give_up_if_late(begin, "sent no INFO")
+            self._check_startup(begin, "sent no INFO")
             time.sleep(_ATTEMPT_SECONDS)
 
     def _wait_listening(self, port: int, begin: float) -> None:
         while True:
             with contextlib.suppress(OSError), socket.create_connection((HOST, port), timeout=1):
                 return
-            self._give_up_if_late(begin, f"does not listen on port {port}")
+            self._check_startup(begin, f"did not listen on port {port}")
             time.sleep(_ATTEMPT_SECONDS)
 
-    def _give_up_if_late(self, begin: float, what: str) -> None:
+    def _check_startup(self, begin: float, problem: str) -> None:
         if not self.alive():
-            raise self.failure(f"{self._launch.label} ended with status {self._process.returncode} while it started")
+            raise self.failure(f"{self._launch.label} exited with status {self._process.returncode} during startup")
         if time.monotonic() - begin > START_SECONDS_MAX:
-            raise self.failure(f"{self._launch.label} {what} within {START_SECONDS_MAX:.0f} s")
+            raise self.failure(f"{self._launch.label} {problem} within {START_SECONDS_MAX:.0f} s")
 
 
-class Team:
-    """Several servers that are joined. The generator itself waits until they know each other."""
+class ServerGroup:
+    """Servers joined in a topology. The generator waits for them to connect to each other."""
 
-    def __init__(self, launch: Launch, transport: Transport, *, bond: Bond, keeping: Keeping | None = None) -> None:
+    def __init__(
+        self, launch: LaunchSpec, transport: Transport, *, topology: Topology, storage: StorageSpec | None = None
+    ) -> None:
         self._servers: list[Server] = []
         try:
-            for node in joined(bond, free_port):
-                self._servers.append(Server(launch, transport, node=node, keeping=keeping))
+            for node in build_nodes(topology, free_port):
+                self._servers.append(Server(launch, transport, node=node, storage=storage))
         except BaseException:
             self.stop()
             raise
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Where the load goes: publishers to the first, subscribers to the last."""
+        """Server addresses. Publishers use the first and subscribers the last."""
         return tuple(server.address for server in self._servers)
 
     @property
     def port(self) -> int:
-        """Where clients of the first server connect."""
+        """The client port of the first server."""
         return self._servers[0].load_port
 
     def alive(self) -> bool:
-        """Whether all servers that were started still run."""
+        """Return whether all servers are running."""
         return all(server.alive() for server in self._servers)
 
     def processes(self) -> tuple[int, ...]:
-        """The process trees of all servers."""
+        """Return the PIDs of all servers' processes."""
         return tuple(pid for server in self._servers for pid in server.processes())
 
     def stop(self) -> None:
-        """Ends all servers, as `Server.stop` does."""
+        """Stop all servers."""
         for server in self._servers:
             server.stop()
 
-    def failure(self, text: str) -> ServerFailed:
-        """What went wrong, with the end of every server's log."""
-        return ServerFailed("; ".join(str(server.failure(text)) for server in self._servers))
+    def failure(self, text: str) -> ServerFailedError:
+        """Build an error that includes the tail of every server's log."""
+        return ServerFailedError("; ".join(str(server.failure(text)) for server in self._servers))
 
 
 def free_port() -> int:
-    """A TCP port that nobody listens on now."""
+    """Return a currently unused TCP port."""
     with socket.socket() as probe:
         probe.bind((HOST, 0))
         return int(probe.getsockname()[1])

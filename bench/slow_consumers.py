@@ -1,9 +1,9 @@
-"""Thousands of subscribers that never read: how long until all are cut, how far memory grows, what a healthy one notices.
+"""Measures thousands of subscribers that never read: time to disconnect, memory growth and impact on a healthy one.
 
-    .venv/bin/python -m bench.slow_consumers [--consumers 5000] [--rate-bytes 1000000] [--size 10000] [--server ours|theirs]
+    python -m bench.slow_consumers [--consumers 5000] [--rate-bytes 1000000] [--size 10000] [--server ours|theirs]
 
-One publisher sends to all of them at the given rate, and to a healthy subscriber of the same subject. Ours gets
-`fleet { pending_bytes_max }` of `--bound` megabytes; nats-server has no such bound.
+One publisher sends to all subscribers at the given rate. natsfleet runs with `fleet { pending_bytes_max }` set to
+`--bound` megabytes; nats-server has no such limit.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bench.bonds import HOST
 from bench.hostile import MEGABYTE, resident_bytes
 from bench.prerequisites import find_nats_server, our_command
-from bench.servers import Launch, Server
+from bench.servers import LaunchSpec, Server
+from bench.topologies import HOST
 
 _SEND_BYTES_MAX = 1 << 20
 _RECEIVE_BYTES = 1 << 20
 _SMALLEST_BUFFER_BYTES = 4096
-_GIVE_UP_SECONDS = 120.0
+_TIMEOUT_S = 120.0
 
 
 @dataclass(slots=True)
-class Healthy:
-    """The subscriber that reads: what it got, and its longest time without anything."""
+class HealthySubscriber:
+    """A subscriber that keeps reading and records the bytes received and the gaps between reads."""
 
     connection: socket.socket
     bytes: int = 0
@@ -38,7 +38,7 @@ class Healthy:
     gaps_s: list[float] = field(default_factory=list)
 
     def read(self) -> None:
-        """Takes everything that is there."""
+        """Read all available input."""
         with contextlib.suppress(BlockingIOError):
             while data := self.connection.recv(_RECEIVE_BYTES):
                 now_s = time.monotonic()
@@ -49,7 +49,7 @@ class Healthy:
 
 
 def connect(server: Server, *, receive_buffer: int = 0) -> socket.socket:
-    """A connection after CONNECT and PING."""
+    """Connect, subscribe and wait for PONG."""
     connection = socket.socket()
     if receive_buffer:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
@@ -62,8 +62,8 @@ def connect(server: Server, *, receive_buffer: int = 0) -> socket.socket:
     return connection
 
 
-def is_cut(connection: socket.socket) -> bool:
-    """Whether the server has ended the connection; what it still had to say stays unread."""
+def is_disconnected(connection: socket.socket) -> bool:
+    """Return whether the server has closed the connection, without reading from it."""
     try:
         connection.send(b"PONG\r\n")
     except OSError:
@@ -72,68 +72,68 @@ def is_cut(connection: socket.socket) -> bool:
 
 
 def main() -> None:
-    """Runs it and prints the figures."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", choices=["ours", "theirs"], default="ours")
     parser.add_argument("--consumers", type=int, default=5000)
     parser.add_argument("--rate-bytes", type=int, default=1_000_000)
     parser.add_argument("--size", type=int, default=10_000)
-    parser.add_argument("--bound", type=int, default=1024, help="megabytes for all slow consumers together")
+    parser.add_argument("--bound", type=int, default=1024, help="limit on total pending output, in megabytes")
     arguments = parser.parse_args()
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(arguments.consumers * 2 + 500, hard), hard))
     command = our_command() if arguments.server == "ours" else (str(find_nats_server()),)
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
+        directory = Path(name)
         if arguments.server == "ours":
-            config = folder / "server.conf"
+            config = directory / "server.conf"
             config.write_text(f"fleet {{ pending_bytes_max: {arguments.bound * MEGABYTE} }}\n")
             command = (*command, "-c", str(config))
-        with Server(Launch(label=arguments.server, command=command, folder=folder), "tcp") as server:
+        with Server(LaunchSpec(label=arguments.server, command=command, directory=directory), "tcp") as server:
             run(server, arguments)
 
 
 def run(server: Server, arguments: argparse.Namespace) -> None:
-    """Publishes at the rate until every slow consumer is cut."""
-    healthy = Healthy(connect(server))
+    """Publish at the given rate until all slow consumers are disconnected."""
+    healthy = HealthySubscriber(connect(server))
     healthy.connection.setblocking(False)
     publisher = connect(server)
     publisher.sendall(b"UNSUB 1\r\n")
     slow = [connect(server, receive_buffer=_SMALLEST_BUFFER_BYTES) for _ in range(arguments.consumers)]
-    before, worst = resident_bytes(server), 0
+    before, peak_growth = resident_bytes(server), 0
     message = b"PUB feed %d\r\n%s\r\n" % (arguments.size, b"x" * arguments.size)
     publisher.setblocking(False)
     begin_s = time.monotonic()
-    sent, waiting, first_cut_s, looked_s = 0, b"", 0.0, begin_s
-    while slow and time.monotonic() - begin_s < _GIVE_UP_SECONDS:
+    sent, pending, first_closed_s, checked_s = 0, b"", 0.0, begin_s
+    while slow and time.monotonic() - begin_s < _TIMEOUT_S:
         due = int((time.monotonic() - begin_s) * arguments.rate_bytes / arguments.size) + 1
-        if not waiting and due > sent:
+        if not pending and due > sent:
             count = min(due - sent, max(1, _SEND_BYTES_MAX // len(message)))
-            waiting = message * count
+            pending = message * count
             sent += count
         with contextlib.suppress(BlockingIOError):
-            waiting = waiting[publisher.send(waiting) :] if waiting else b""
+            pending = pending[publisher.send(pending) :] if pending else b""
         healthy.read()
-        if time.monotonic() - looked_s > 0.25:
-            worst = max(worst, resident_bytes(server) - before)
-            still = [connection for connection in slow if not is_cut(connection)]
-            if len(still) < len(slow) and not first_cut_s:
-                first_cut_s = time.monotonic() - begin_s
-            slow = still
-            looked_s = time.monotonic()
-    all_cut_s = time.monotonic() - begin_s
+        if time.monotonic() - checked_s > 0.25:
+            peak_growth = max(peak_growth, resident_bytes(server) - before)
+            remaining = [connection for connection in slow if not is_disconnected(connection)]
+            if len(remaining) < len(slow) and not first_closed_s:
+                first_closed_s = time.monotonic() - begin_s
+            slow = remaining
+            checked_s = time.monotonic()
+    all_closed_s = time.monotonic() - begin_s
     publisher.setblocking(True)
-    publisher.sendall(waiting)
+    publisher.sendall(pending)
     frame = len(b"MSG feed 1 %d\r\n\r\n" % arguments.size) + arguments.size
     while healthy.bytes < sent * frame and time.monotonic() - healthy.last_s < 10:
         healthy.read()
     gaps = sorted(healthy.gaps_s) or [0.0]
-    print(f"slow consumers               {arguments.consumers}, {len(slow)} of them not cut in the end")
-    print(f"first cut, all cut           {first_cut_s:.2f} s, {all_cut_s:.2f} s")
-    print(f"memory grew by at most       {worst / MEGABYTE:.0f} MB")
+    print(f"slow consumers               {arguments.consumers}, {len(slow)} still connected")
+    print(f"first, last disconnect       {first_closed_s:.2f} s, {all_closed_s:.2f} s")
+    print(f"memory grew by at most       {peak_growth / MEGABYTE:.0f} MB")
     print(f"healthy subscriber received  {healthy.bytes / frame:.0f} of {sent} messages")
     print(
-        f"its pauses                   p99 {gaps[len(gaps) * 99 // 100] * 1e3:.1f} ms, longest {gaps[-1] * 1e3:.1f} ms"
+        f"delivery gaps                p99 {gaps[len(gaps) * 99 // 100] * 1e3:.1f} ms, longest {gaps[-1] * 1e3:.1f} ms"
     )
 
 

@@ -1,1 +1,1 @@
-"""natsfleet: the control plane. One package per role; `shared` holds the libraries they build on."""
+"""The natsfleet control plane: one package per role, with common libraries in `shared`."""

@@ -1,4 +1,4 @@
-"""Wiring of all tests: which servers they run against, and the fixtures that start them and talk to them."""
+"""Shared pytest configuration: server selection, and fixtures that start servers and connect clients."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import pytest
 
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.deployments import Deployment, deployment
-from tests.kit.rawclient import RawClient, raw_client
+from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
-from tests.kit.wsclient import websocket_client
+from tests.kit.websocket_client import websocket_client
 
 Dial = Callable[..., Any]
 StartServer = Callable[..., Server]
@@ -24,7 +24,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--server-kind",
         choices=["real", "ours", "both"],
         default="both",
-        help="which nats-server to test (default: both)",
+        help="server to test: real (nats-server), ours (natsfleet) or both (default)",
     )
 
 
@@ -34,54 +34,54 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("server_kind", list(ServerKind), ids=lambda kind: kind.value, indirect=True, scope="session")
 
 
-def kinds_in(value: object) -> set[ServerKind]:
-    """The kinds of server that a parameter names, at any depth."""
+def find_server_kinds(value: object) -> set[ServerKind]:
+    """Return the server kinds in a test parameter, searching nested sequences."""
     if isinstance(value, tuple | list):
-        return {kind for each in value for kind in kinds_in(each)}
+        return {kind for element in value for kind in find_server_kinds(element)}
     return {value} if isinstance(value, ServerKind) else set()
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Marks the runs whose parameters name only nats-server, and applies `--server-kind`."""
+    """Mark tests that are parametrized only with nats-server as `real`, and apply `--server-kind`."""
     for item in items:
         parameters = list(item.callspec.params.values()) if hasattr(item, "callspec") else []
-        if kinds_in(parameters) == {ServerKind.REAL} and not item.get_closest_marker("mixed"):
+        if find_server_kinds(parameters) == {ServerKind.NATS_SERVER} and not item.get_closest_marker("mixed"):
             item.add_marker(pytest.mark.real)
-    chosen = config.getoption("--server-kind")
-    if chosen == "both":
+    selected = config.getoption("--server-kind")
+    if selected == "both":
         return
-    left_out = [item for item in items if runs_against(item) not in (None, ServerKind(chosen))]
-    config.hook.pytest_deselected(items=left_out)
-    gone = set(left_out)
-    items[:] = [item for item in items if item not in gone]
+    deselected = [item for item in items if get_server_kind(item) not in (None, ServerKind(selected))]
+    config.hook.pytest_deselected(items=deselected)
+    deselected_set = set(deselected)
+    items[:] = [item for item in items if item not in deselected_set]
 
 
-def runs_against(item: pytest.Item) -> ServerKind | None:
-    """The server that this run of a test is about, if it is about one."""
+def get_server_kind(item: pytest.Item) -> ServerKind | None:
+    """Return a test's `server_kind` parameter, if it has one."""
     kind: ServerKind | None = item.callspec.params.get("server_kind") if hasattr(item, "callspec") else None
     return kind
 
 
 @pytest.fixture(autouse=True)
-def keep_mixed_tests_in_the_gate(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A test that `make test` leaves to `make oracle` must not start natsfleet."""
+def forbid_natsfleet_in_oracle_tests(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fail a test marked `real` if it starts natsfleet, because it runs only in `make oracle` and not in `make test`."""
     if request.node.get_closest_marker("real"):
         monkeypatch.setattr("tests.kit.servers.warm_starts", lambda: pytest.fail("starts natsfleet: mark it `mixed`"))
 
 
 @pytest.fixture(scope="session")
 def server_kind(request: pytest.FixtureRequest) -> ServerKind:
-    """Which server this run of the test is about."""
+    """The kind of server that this test runs against."""
     kind: ServerKind = request.param
     return kind
 
 
 @pytest.fixture(scope="module")
 def shared_server(server_kind: ServerKind) -> Iterator[StartServer]:
-    """Starts a server per configuration and keeps it for all tests of the module.
+    """Start one server per distinct configuration and share it across the module.
 
-    Tests on a shared server use subjects of their own and leave it as they found it.
+    Tests that use a shared server must use unique subjects and clean up after themselves.
     """
     running: dict[str, Server] = {}
 
@@ -98,15 +98,15 @@ def shared_server(server_kind: ServerKind) -> Iterator[StartServer]:
 
 @pytest.fixture(scope="session")
 def authority(tmp_path_factory: pytest.TempPathFactory) -> CertificateAuthority:
-    """The certificate authority of this run."""
+    """A certificate authority shared by the test session."""
     return CertificateAuthority(Path(tmp_path_factory.mktemp("certificates")))
 
 
 @pytest.fixture
 def fleet(tmp_path: Path) -> Iterator[Deployment]:
     """An empty deployment of natsfleet servers."""
-    with deployment(ServerKind.OURS, tmp_path) as made:
-        yield made
+    with deployment(ServerKind.NATSFLEET, tmp_path) as instance:
+        yield instance
 
 
 @pytest.fixture
@@ -122,7 +122,7 @@ async def dial() -> AsyncIterator[Dial]:
 
 @pytest.fixture
 async def login(dial: Dial) -> Dial:
-    """`await login(server, user=..., headers=...)`: `dial`, then CONNECT with these members, accepted."""
+    """`await login(server, user=..., headers=...)`: `dial`, then a successful CONNECT with these options."""
 
     async def connect(server: Server, **options: Any) -> RawClient:
         client: RawClient = await dial(server)

@@ -1,64 +1,64 @@
-"""Writes first inputs for the fuzz targets, made from the recorded dialogues of `spec/wire`.
+"""Generate the seed corpus for the fuzz targets from the transcripts in `spec/wire`.
 
-    python -m engine.fuzz.seed_corpus        (from the top of the repository)
+Run `python -m engine.fuzz.seed_corpus` from the repository root.
 
-Files that a fuzzer has added stay. The names tell the dialogue and the connection that they came from.
+Files added by a fuzzer are kept. Seeds are named after their transcript and connection.
 """
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from tests.golden.transcript import Dialogue, decode_bytes, dialogue_paths, parse_dialogue
-from tests.kit.s2 import pack_plain
+from tests.golden.transcript import Transcript, decode_bytes, parse_transcript, transcript_paths
+from tests.kit.s2 import encode_uncompressed
 
 CORPUS = Path(__file__).parent / "corpus"
-REAL_STREAMS = Path(__file__).parent.parent / "core" / "tests" / "s2"
-CROWD = 4
+NATS_SERVER_STREAMS = Path(__file__).parent.parent / "core" / "tests" / "s2"
+CLIENTS = 4
 PIECE_BYTES = 255
-WISHES = b"\x0c"
+OPTION_FLAGS = b"\x0c"
 MASK = b"\x11\x22\x33\x44"
 
 
-def spoken(dialogue: Dialogue) -> list[tuple[str, bytes]]:
-    """Who sends what, in order."""
+def extract_sends(dialogue: Transcript) -> list[tuple[str, bytes]]:
+    """Return the connection name and data of each send, in order."""
     return [(step.connection, decode_bytes(step.text)) for step in dialogue.steps if step.sends]
 
 
-def crowd_program(steps: list[tuple[str, bytes]]) -> bytes:
-    """The dialogue as instructions of `engine_feed`: after everything sent, everybody reads."""
+def build_feed_program(steps: list[tuple[str, bytes]]) -> bytes:
+    """Encode the sends as `engine_feed` instructions. All clients read after each send."""
     names = sorted({name for name, _ in steps})
     program = b""
     for name, data in steps:
-        who = names.index(name) % CROWD
+        client = names.index(name) % CLIENTS
         for start in range(0, len(data), PIECE_BYTES):
             piece = data[start : start + PIECE_BYTES]
-            program += bytes([who, len(piece)]) + piece
-        program += b"".join(bytes([reader | 5 << 2, 255]) for reader in range(CROWD))
+            program += bytes([client, len(piece)]) + piece
+        program += b"".join(bytes([reader | 5 << 2, 255]) for reader in range(CLIENTS))
     return program
 
 
-def frame(data: bytes) -> bytes:
-    """One masked binary frame."""
+def encode_frame(data: bytes) -> bytes:
+    """Return `data` as one masked binary WebSocket frame."""
     size = bytes([0x80 | len(data)]) if len(data) < 126 else b"\xfe" + len(data).to_bytes(2, "big")
     return b"\x82" + size + MASK + bytes(byte ^ MASK[at % 4] for at, byte in enumerate(data))
 
 
 def main() -> None:
-    """Writes all of them."""
+    """Write the seeds for all targets."""
     for target in ("client_parser", "engine_feed", "s2_reader", "ws_decode"):
         (CORPUS / target).mkdir(parents=True, exist_ok=True)
-    for path in dialogue_paths():
-        steps = spoken(parse_dialogue(path.read_text(), name=path.name))
-        (CORPUS / "engine_feed" / f"dialogue-{path.stem}").write_bytes(crowd_program(steps))
+    for path in transcript_paths():
+        steps = extract_sends(parse_transcript(path.read_text(), name=path.name))
+        (CORPUS / "engine_feed" / f"dialogue-{path.stem}").write_bytes(build_feed_program(steps))
         for name in sorted({name for name, _ in steps}):
-            said = [data for connection, data in steps if connection == name]
-            (CORPUS / "client_parser" / f"dialogue-{path.stem}-{name}").write_bytes(WISHES + b"".join(said))
-        framed = b"".join(frame(data) for _, data in steps)
-        packed = b"".join(pack_plain(data) for _, data in steps)
-        (CORPUS / "s2_reader" / f"dialogue-{path.stem}").write_bytes(b"\x06\x01" + packed)
+            sent = [data for connection, data in steps if connection == name]
+            (CORPUS / "client_parser" / f"dialogue-{path.stem}-{name}").write_bytes(OPTION_FLAGS + b"".join(sent))
+        framed = b"".join(encode_frame(data) for _, data in steps)
+        s2_stream = b"".join(encode_uncompressed(data) for _, data in steps)
+        (CORPUS / "s2_reader" / f"dialogue-{path.stem}").write_bytes(b"\x06\x01" + s2_stream)
         (CORPUS / "ws_decode" / f"dialogue-{path.stem}").write_bytes(b"\x00\x07" + framed)
-    for path in sorted(REAL_STREAMS.glob("*.s2")):
+    for path in sorted(NATS_SERVER_STREAMS.glob("*.s2")):
         (CORPUS / "s2_reader" / path.stem).write_bytes(b"\xff\x40" + path.read_bytes())
 
 

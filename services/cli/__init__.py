@@ -1,1 +1,1 @@
-"""The command line: nats-server's flags, and the few commands of our own."""
+"""The command line: nats-server's flags and natsfleet's subcommands."""

@@ -1,7 +1,7 @@
-"""nats-server's command line: Go's flag syntax, every flag and alias, and what to do next (reference: operations 3).
+"""Parser for nats-server's command line: Go flag syntax, with every flag and alias.
 
-Promise: `parse_command_line` is pure and returns one of four answers: print something and stop, signal a process, check
-a file, or run with these flags.
+`parse_command_line` does no I/O. It returns one of four actions: print and exit, signal a process, check a
+configuration file, or run the server.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import Struct
 
-from services.shared.config.overrides import FlagOverrides
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.telemetry.release import SERVER_PROGRAM, VERSION_LINE
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
-    from services.shared.config.includes import ReadFile
+    from services.shared.config.syntax.includes import ReadFile
 
 _TRUE: Final = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "false", "FALSE", "False"))
@@ -26,8 +26,8 @@ _DIGITS_MAX: Final = 100
 _INT64_MAX: Final = 2**63 - 1
 
 
-class Stop(Struct, frozen=True, kw_only=True):
-    """Print this and exit with this code."""
+class PrintAndExit(Struct, frozen=True, kw_only=True):
+    """Print the output and exit with `code`."""
 
     stdout: str = ""
     stderr: str = ""
@@ -35,92 +35,92 @@ class Stop(Struct, frozen=True, kw_only=True):
 
 
 class SendSignal(Struct, frozen=True, kw_only=True):
-    """Signal another process; `request` is `command[=target]` as given."""
+    """Signal another process. `request` is the unparsed `command[=target]`."""
 
     request: str
 
 
-class CheckFile(Struct, frozen=True, kw_only=True):
-    """Check this configuration file and stop (`-t`)."""
+class CheckConfig(Struct, frozen=True, kw_only=True):
+    """Validate a configuration file and exit (`-t`)."""
 
     path: str
 
 
 class Run(Struct, frozen=True, kw_only=True):
-    """Run with these flags."""
+    """Run the server with these flags."""
 
     flags: FlagOverrides
 
 
-CommandLine = Stop | SendSignal | CheckFile | Run
+CommandLine = PrintAndExit | SendSignal | CheckConfig | Run
 
 
 def parse_command_line(arguments: Sequence[str]) -> CommandLine:
-    """What the arguments (without the program's name) ask for."""
+    """Parse the arguments, excluding the program name, into an action."""
     try:
-        given, words = _parse_flags(arguments)
+        values, positionals = _parse_flags(arguments)
     except _FlagError as error:
-        return _usage(stderr=f"{error}\n")
-    if given.get("version"):
-        return Stop(stdout=f"{VERSION_LINE}\n")
-    if given.get("help"):
-        return _usage()
-    if given.get("help_tls"):
-        from services.cli.usage import tls_help
+        return _build_usage_exit(stderr=f"{error}\n")
+    if values.get("version"):
+        return PrintAndExit(stdout=f"{VERSION_LINE}\n")
+    if values.get("help"):
+        return _build_usage_exit()
+    if values.get("help_tls"):
+        from services.cli.usage import build_tls_help
 
-        return Stop(stdout=tls_help())
-    if words:
-        return _bare_word(words[0])
-    if given.get("signal"):
-        return SendSignal(request=given["signal"])
-    if not given.get("check"):
-        return Run(flags=_overrides(given))
-    if not given.get("config_file"):
-        return failure("must specify [-c, --config] option to check configuration file syntax")
-    return CheckFile(path=given["config_file"])
+        return PrintAndExit(stdout=build_tls_help())
+    if positionals:
+        return _parse_positional(positionals[0])
+    if values.get("signal"):
+        return SendSignal(request=values["signal"])
+    if not values.get("check"):
+        return Run(flags=_build_overrides(values))
+    if not values.get("config_file"):
+        return build_error_exit("must specify [-c, --config] option to check configuration file syntax")
+    return CheckConfig(path=values["config_file"])
 
 
-def check(path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> Stop:
-    """What `-t` prints about a file, and its exit code. Warnings count as errors here."""
-    # Only `-t` comes here.
+def check_config(path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> PrintAndExit:
+    """Return the output and exit code of `-t` for a file. Warnings are treated as errors."""
+    # Imported lazily: only `-t` needs these.
     from services.shared.config.errors import ConfigError
     from services.shared.config.load import check_file
 
     try:
         digest = check_file(path, environ=environ, read_file=read_file)
     except ConfigError as error:
-        return failure(str(error))
-    return Stop(stderr=f"{SERVER_PROGRAM}: configuration file {path} is valid ({digest})\n")
+        return build_error_exit(str(error))
+    return PrintAndExit(stderr=f"{SERVER_PROGRAM}: configuration file {path} is valid ({digest})\n")
 
 
-def failure(text: str) -> Stop:
-    """The way every refusal is printed."""
-    return Stop(stderr=f"{SERVER_PROGRAM}: {text}\n", code=1)
+def build_error_exit(text: str) -> PrintAndExit:
+    """Format an error the way nats-server does, with exit code 1."""
+    return PrintAndExit(stderr=f"{SERVER_PROGRAM}: {text}\n", code=1)
 
 
-def _usage(stderr: str = "") -> Stop:
+def _build_usage_exit(stderr: str = "") -> PrintAndExit:
     from services.cli.usage import USAGE
 
-    return Stop(stdout=USAGE, stderr=stderr)
+    return PrintAndExit(stdout=USAGE, stderr=stderr)
 
 
-def _bare_word(word: str) -> Stop:
-    match word.lower():
+def _parse_positional(argument: str) -> PrintAndExit:
+    match argument.lower():
         case "version":
-            return Stop(stdout=f"{VERSION_LINE}\n")
+            return PrintAndExit(stdout=f"{VERSION_LINE}\n")
         case "help":
-            return _usage()
-    return failure(f'unrecognized command: "{word}"')
+            return _build_usage_exit()
+    return build_error_exit(f'unrecognized command: "{argument}"')
 
 
-# Go's flag syntax.
+# Go flag syntax.
 
 
 class _FlagError(Exception):
-    """The command line breaks the syntax; the text is Go's."""
+    """A flag syntax error. The message matches Go's `flag` package."""
 
 
-def _boolean(text: str, name: str) -> bool:
+def _parse_bool(text: str, name: str) -> bool:
     if text in _TRUE:
         return True
     if text in _FALSE:
@@ -128,7 +128,7 @@ def _boolean(text: str, name: str) -> bool:
     raise _FlagError(f"invalid boolean value {quote(text)} for -{name}: parse error")
 
 
-def _integer(text: str, name: str) -> int:
+def _parse_int(text: str, name: str) -> int:
     if not _INTEGER.fullmatch(text) or "__" in text or text.endswith("_"):
         raise _FlagError(f"invalid value {quote(text)} for flag -{name}: parse error")
     digits = text.replace("_", "").lstrip("+-").lower()
@@ -141,100 +141,100 @@ def _integer(text: str, name: str) -> int:
     return value
 
 
-def _text(text: str, name: str) -> str:
+def _parse_string(text: str, name: str) -> str:
     return text
 
 
 class _Flag(NamedTuple):
-    """What a flag sets: one target, or several for the combined log flags."""
+    """The option that a flag sets and its value parser. Combined log flags such as `-DV` set several options."""
 
     targets: tuple[str, ...]
     convert: Callable[[str, str], Any]
 
 
-def _rows() -> dict[str, _Flag]:
+def _build_flag_table() -> dict[str, _Flag]:
     rows: tuple[tuple[str, str, Callable[[str, str], Any]], ...] = (
-        ("a addr net", "host", _text),
-        ("p port", "port", _integer),
-        ("n name server_name", "server_name", _text),
-        ("client_advertise", "client_advertise", _text),
-        ("P pid", "pid_file", _text),
-        ("ports_file_dir", "ports_file_dir", _text),
-        ("c config", "config_file", _text),
-        ("t", "check", _boolean),
-        ("sl signal", "signal", _text),
-        ("m http_port", "http_port", _integer),
-        ("ms https_port", "https_port", _integer),
-        ("l log", "log_file", _text),
-        ("T logtime", "logtime", _boolean),
-        ("logtime_utc", "logtime_utc", _boolean),
-        ("s syslog", "syslog", _boolean),
-        ("r remote_syslog", "remote_syslog", _text),
-        ("D debug", "debug", _boolean),
-        ("V trace", "trace", _boolean),
-        ("VV", "trace trace_verbose", _boolean),
-        ("DV", "debug trace", _boolean),
-        ("DVV", "debug trace trace_verbose", _boolean),
-        ("log_size_limit", "log_size_limit", _integer),
-        ("max_traced_msg_len", "max_traced_msg_len", _integer),
-        ("sd store_dir", "store_dir", _text),
-        ("user", "user", _text),
-        ("pass", "password", _text),
-        ("auth", "token", _text),
-        ("tls", "tls", _boolean),
-        ("tlscert", "tls_cert", _text),
-        ("tlskey", "tls_key", _text),
-        ("tlscacert", "tls_ca_cert", _text),
-        ("tlsverify", "tls_verify", _boolean),
-        ("js jetstream", "jetstream", _boolean),
-        ("routes", "routes", _text),
-        ("cluster cluster_listen", "cluster", _text),
-        ("cluster_name", "cluster_name", _text),
-        ("cluster_advertise", "cluster_advertise", _text),
-        ("no_advertise", "no_advertise", _boolean),
-        ("connect_retries", "connect_retries", _integer),
-        ("profile", "profiling_port", _integer),
-        ("h help", "help", _boolean),
-        ("v version", "version", _boolean),
-        ("help_tls", "help_tls", _boolean),
+        ("a addr net", "host", _parse_string),
+        ("p port", "port", _parse_int),
+        ("n name server_name", "server_name", _parse_string),
+        ("client_advertise", "client_advertise", _parse_string),
+        ("P pid", "pid_file", _parse_string),
+        ("ports_file_dir", "ports_file_dir", _parse_string),
+        ("c config", "config_file", _parse_string),
+        ("t", "check", _parse_bool),
+        ("sl signal", "signal", _parse_string),
+        ("m http_port", "http_port", _parse_int),
+        ("ms https_port", "https_port", _parse_int),
+        ("l log", "log_file", _parse_string),
+        ("T logtime", "logtime", _parse_bool),
+        ("logtime_utc", "logtime_utc", _parse_bool),
+        ("s syslog", "syslog", _parse_bool),
+        ("r remote_syslog", "remote_syslog", _parse_string),
+        ("D debug", "debug", _parse_bool),
+        ("V trace", "trace", _parse_bool),
+        ("VV", "trace trace_verbose", _parse_bool),
+        ("DV", "debug trace", _parse_bool),
+        ("DVV", "debug trace trace_verbose", _parse_bool),
+        ("log_size_limit", "log_size_limit", _parse_int),
+        ("max_traced_msg_len", "max_traced_msg_len", _parse_int),
+        ("sd store_dir", "store_dir", _parse_string),
+        ("user", "user", _parse_string),
+        ("pass", "password", _parse_string),
+        ("auth", "token", _parse_string),
+        ("tls", "tls", _parse_bool),
+        ("tlscert", "tls_cert", _parse_string),
+        ("tlskey", "tls_key", _parse_string),
+        ("tlscacert", "tls_ca_cert", _parse_string),
+        ("tlsverify", "tls_verify", _parse_bool),
+        ("js jetstream", "jetstream", _parse_bool),
+        ("routes", "routes", _parse_string),
+        ("cluster cluster_listen", "cluster", _parse_string),
+        ("cluster_name", "cluster_name", _parse_string),
+        ("cluster_advertise", "cluster_advertise", _parse_string),
+        ("no_advertise", "no_advertise", _parse_bool),
+        ("connect_retries", "connect_retries", _parse_int),
+        ("profile", "profiling_port", _parse_int),
+        ("h help", "help", _parse_bool),
+        ("v version", "version", _parse_bool),
+        ("help_tls", "help_tls", _parse_bool),
     )
     return {name: _Flag(tuple(targets.split()), convert) for names, targets, convert in rows for name in names.split()}
 
 
-FLAGS: Final = _rows()
-"""Every flag by each of its names."""
+FLAGS: Final = _build_flag_table()
+"""All flags, keyed by name and alias."""
 
 
 def _parse_flags(arguments: Sequence[str]) -> tuple[dict[str, Any], Sequence[str]]:
-    """What was given by target, and the words after the flags. The last one wins."""
-    given: dict[str, Any] = {}
+    """Return the flag values by target, and the positional arguments. If a flag is repeated, the last value wins."""
+    values: dict[str, Any] = {}
     index = 0
     while index < len(arguments):
-        word = arguments[index]
-        if len(word) < 2 or not word.startswith("-"):
+        argument = arguments[index]
+        if len(argument) < 2 or not argument.startswith("-"):
             break
         index += 1
-        if word == "--":
+        if argument == "--":
             break
-        name, has_value, value = word[2 if word.startswith("--") else 1 :].partition("=")
+        name, has_value, value = argument[2 if argument.startswith("--") else 1 :].partition("=")
         if not name or name.startswith("-"):
-            raise _FlagError(f"bad flag syntax: {word}")
+            raise _FlagError(f"bad flag syntax: {argument}")
         flag = FLAGS.get(name)
         if flag is None:
             raise _FlagError(f"flag provided but not defined: -{name}")
-        if not has_value and flag.convert is _boolean:
+        if not has_value and flag.convert is _parse_bool:
             value = "true"
         elif not has_value:
             if index == len(arguments):
                 raise _FlagError(f"flag needs an argument: -{name}")
             value = arguments[index]
             index += 1
-        given |= dict.fromkeys(flag.targets, flag.convert(value, name))
-    return given, arguments[index:]
+        values |= dict.fromkeys(flag.targets, flag.convert(value, name))
+    return values, arguments[index:]
 
 
-def _overrides(given: Mapping[str, Any]) -> FlagOverrides:
-    return FlagOverrides(**{name: value for name, value in given.items() if name in _OVERRIDES})
+def _build_overrides(values: Mapping[str, Any]) -> FlagOverrides:
+    return FlagOverrides(**{name: value for name, value in values.items() if name in _OVERRIDE_FIELDS})
 
 
-_OVERRIDES: Final = frozenset(FlagOverrides.__struct_fields__)
+_OVERRIDE_FIELDS: Final = frozenset(FlagOverrides.__struct_fields__)

@@ -1,7 +1,7 @@
-"""The `natsfleet` command. Every subcommand loads only what it needs, and nothing before it can be interrupted quietly.
+"""The `natsfleet` command. Subcommands import their modules lazily, after SIGINT is set to exit without a traceback.
 
-`natsfleet server` takes nats-server's flags and behaves like it, so that a script named `nats-server` which runs it can
-stand in for the real one; a copy or link of this command named `nats-server` does so without the word `server`.
+`natsfleet server` accepts nats-server's flags and is a drop-in replacement for it. If the executable is copied or
+linked as `nats-server`, the `server` subcommand is implied.
 """
 
 from __future__ import annotations
@@ -23,43 +23,43 @@ Usage: natsfleet COMMAND [FLAGS]
 
   up [FLAGS]        run a node with JetStream: clients on 4222, monitoring on 8222, data in ./data
   server [FLAGS]    run a node exactly as nats-server would with these flags
-  router [FLAGS]    run only the router of a node, as in a container of its own
+  router [FLAGS]    run only the router of a node, e.g. in its own container
   jetstream_node [FLAGS]
                     run only the JetStream role of a node
   resolver [FLAGS]  run only the account resolver of a node
   monitor [FLAGS]   run only the monitor of a node
-  status [DIR ...]  say which roles serve, by the readiness records in DIR (default ./data); exit code 0 if all do
+  status [DIR ...]  show which roles of the node in DIR (default ./data) are ready; exit code 0 if all are
   store inspect|verify|export DIR
-                    read the JetStream store of a stopped node; `natsfleet store --help` has the details
-  health [URL]      ask /healthz; exit code 0 if it is ok
-  init DIR          generate the secrets of a cluster
+                    read the JetStream store of a stopped node; see `natsfleet store --help`
+  health [URL]      query /healthz; exit code 0 if the node is healthy
+  init DIR          generate secrets for a new cluster
   admin check|drain|balance|finalize NODE
                     move Raft leaders, or finalize an upgrade
   rolling-upgrade compose|systemd|processes
                     replace the nodes of a cluster one at a time
   migrate --from URL --to URL
                     move an account's streams and consumers from a running nats-server
-  version [--json]  print the versions
+  version [--json]  print version information
 
-FLAGS are nats-server's; `natsfleet server --help` lists them.
-Separately started roles find each other when they are given the same configuration.
+FLAGS are the same as for nats-server; see `natsfleet server --help`.
+Roles that are started separately connect to each other if they use the same configuration.
 """
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Runs the command line and returns the exit code of the process."""
+    """Run the command and return the exit code."""
     import signal
 
-    # Until a node takes signals over, an interrupt just ends the process; a traceback would say nothing.
+    # Until the node installs its signal handlers, let SIGINT end the process without a traceback.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
     from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION, SERVER_PROGRAM
 
     program = os.path.basename(sys.argv[0])
-    words = list(sys.argv[1:] if arguments is None else arguments)
+    args = list(sys.argv[1:] if arguments is None else arguments)
     if program == SERVER_PROGRAM:
-        words.insert(0, "server")
-    command, flags = (words[0], words[1:]) if words else ("", [])
+        args.insert(0, "server")
+    command, flags = (args[0], args[1:]) if args else ("", [])
     match command:
         case "server":
             return _run(flags, program=SERVER_PROGRAM, role="")
@@ -70,11 +70,12 @@ def main(arguments: list[str] | None = None) -> int:
         case "status":
             from services.cli.status import print_status
 
-            return print_status(flags, temporary=os.environ.get("TMPDIR", "/tmp"))
+            return print_status(flags, temp_dir=os.environ.get("TMPDIR", "/tmp"))
         case "store":
             from importlib import import_module
 
-            # Loaded by name, as roles are: it needs the engine, and this process forks nothing afterwards.
+            # Imported by name, like a role. It loads the engine, which is safe because this process never forks
+            # afterwards.
             return int(import_module("services.jetstream_node.store_command.app").run_store(flags))
         case tool if tool in TOOLS:
             from importlib import import_module
@@ -111,34 +112,34 @@ def _print_versions() -> None:
 def _run(flags: list[str], *, program: str, role: str, with_defaults: bool = False) -> int:
     import signal
 
-    # Until the supervisor takes signals over, being told to stop just ends a process that serves nobody yet.
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, _leave)
+    # No clients are connected before the supervisor installs its signal handlers, so just exit.
+    for signum in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(signum, _exit_immediately)
 
-    from services.cli.ahead import expects_node, fork_ahead
-    from services.shared.runtime import garbage
-    from services.shared.runtime.resource_limits import raise_descriptor_limit
+    from services.cli.prefork import prefork_roles, will_start_node
+    from services.shared.process import garbage
+    from services.shared.process.resource_limits import raise_descriptor_limit
 
-    garbage.hold_off()
+    garbage.pause()
     raise_descriptor_limit()
-    # Before anything else is imported: every millisecond here is one later for the first client.
-    ahead = fork_ahead(role or "router") if expects_node(flags) else {}
+    # Fork before any further imports: time spent here delays the first client connection.
+    preforked = prefork_roles(role or "router") if will_start_node(flags) else {}
 
-    from services.cli.server import Start, run_server
+    from services.cli.server import Invocation, run_server
 
-    start = Start(program=program, argv=sys.argv, environ=os.environ, only=role, ahead=ahead)
+    invocation = Invocation(program=program, argv=sys.argv, environ=os.environ, only_role=role, preforked=preforked)
     if with_defaults:
-        from services.supervisor.plan import options_for_up
+        from services.supervisor.node.plan import options_for_up
 
-        start = start.adjusting(options_for_up)
+        invocation = invocation.with_adjustment(options_for_up)
     elif role:
-        from services.supervisor.plan import options_for_role
+        from services.supervisor.node.plan import options_for_role
 
-        start = start.adjusting(lambda options: options_for_role(options, role=role))
-    return run_server(flags, start)
+        invocation = invocation.with_adjustment(lambda options: options_for_role(options, role=role))
+    return run_server(flags, invocation)
 
 
-def _leave(_number: int, _frame: object) -> None:
+def _exit_immediately(_signum: int, _frame: object) -> None:
     os._exit(0)
 
 

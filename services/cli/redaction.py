@@ -1,4 +1,4 @@
-"""Keeping secrets out of the arguments that everybody on the machine can read (operations 3.1). Pure."""
+"""Redact secrets from the process arguments, which any local user can read."""
 
 from __future__ import annotations
 
@@ -12,22 +12,22 @@ REDACTED_USER: Final = "_REDACTED_"
 
 
 def redact_arguments(argv: Sequence[str]) -> list[str]:
-    """The arguments with the values of secret flags replaced, and the credentials in URLs."""
+    """Return `argv` with secret flag values and URL credentials redacted."""
     redacted: list[str] = []
     pending = ""
-    for word in argv:
+    for argument in argv:
         if pending:
-            redacted.append(_redact_value(pending, word))
+            redacted.append(_redact_value(pending, argument))
             pending = ""
             continue
-        flag, has_value, value = word.partition("=")
+        flag, has_value, value = argument.partition("=")
         name = flag.removeprefix("-").removeprefix("-") if flag.startswith("-") else ""
         if name not in SECRET_FLAGS and name not in URL_FLAGS:
-            redacted.append(word)
+            redacted.append(argument)
         elif has_value:
             redacted.append(f"{flag}={_redact_value(name, value)}")
         else:
-            redacted.append(word)
+            redacted.append(argument)
             pending = name
     return redacted
 

@@ -1,7 +1,7 @@
-"""`natsfleet server` and its relatives: from flags to a running node, or to a text and an exit code.
+"""`natsfleet server`, `up` and the per-role commands: parse the flags, then run a node or print a result and exit.
 
-Nothing of the engine is loaded here, and nothing of the supervisor unless a node is to run: `-v`, `-t` and `--signal`
-are used by scripts that expect them to be instant.
+The engine is never imported here, and the supervisor only when a node is started, because scripts expect `-v`, `-t` and
+`--signal` to return immediately.
 """
 
 from __future__ import annotations
@@ -14,110 +14,125 @@ from typing import TYPE_CHECKING, NoReturn, assert_never
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from services.cli.flags import CheckFile, Run, SendSignal, Stop, check, failure, parse_command_line
+from services.cli.flags import (
+    CheckConfig,
+    PrintAndExit,
+    Run,
+    SendSignal,
+    build_error_exit,
+    check_config,
+    parse_command_line,
+)
 from services.shared.config.errors import ConfigError
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.node import Options
-from services.shared.config.overrides import FlagOverrides
-from services.shared.runtime.spawn import ForkedRole
-from services.supervisor.reload import Reload, Reloaded, ReloadError
+from services.shared.process.spawn import ForkedRole
+from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult
 
 if TYPE_CHECKING:
-    from services.shared.config.pushed_accounts import Kept
+    from services.shared.config.jwt.pushed_accounts import StoredJwts
 
 
 def _unchanged(options: Options) -> Options:
     return options
 
 
-class Start(Struct, frozen=True, kw_only=True):
-    """How `natsfleet` was called. `program` names the executable in file names, `argv` is all of its arguments.
+class Invocation(Struct, frozen=True, kw_only=True):
+    """How `natsfleet` was invoked.
 
-    `adjust` changes the options that flags and file give, now and at every reload; `only` runs a single role; `ahead`
-    has roles that were forked already and wait for their plans.
+    `program` is the executable name used in file names; `argv` is the full argument list.
+
+    `adjust` modifies the loaded options at startup and on every reload. `only_role` restricts the node to one role.
+    `preforked` holds roles that are already forked and waiting for their plans.
     """
 
     program: str
     argv: Sequence[str]
     environ: Mapping[str, str]
     adjust: Callable[[Options], Options] = _unchanged
-    only: str = ""
-    ahead: Mapping[str, ForkedRole] = field(default_factory=dict)
+    only_role: str = ""
+    preforked: Mapping[str, ForkedRole] = field(default_factory=dict)
 
-    def adjusting(self, adjust: Callable[[Options], Options]) -> Start:
-        """The same start with adjusted options."""
+    def with_adjustment(self, adjust: Callable[[Options], Options]) -> Invocation:
+        """Return a copy that applies `adjust` to the loaded options."""
         return replace(self, adjust=adjust)
 
 
-def run_server(arguments: Sequence[str], start: Start) -> int:
-    """Does what nats-server's flags say; the exit code of the process."""
+def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
+    """Execute a nats-server command line and return the exit code."""
     command = parse_command_line(arguments)
     match command:
-        case Stop():
-            return _show(command)
+        case PrintAndExit():
+            return _print_output(command)
         case SendSignal():
-            return _signal(command.request)
-        case CheckFile():
-            return _show(check(command.path, environ=start.environ, read_file=read_file))
+            return _run_signal_command(command.request)
+        case CheckConfig():
+            return _print_output(check_config(command.path, environ=invocation.environ, read_file=read_file))
         case Run():
-            return _run(command.flags, start)
+            return _run(command.flags, invocation)
         case _:
             assert_never(command)
 
 
 def read_file(path: str) -> bytes:
-    """The bytes of a file. Raises OSError."""
+    """Return the contents of a file. Raises OSError."""
     with open(path, "rb") as file:
         return file.read()
 
 
-def read_kept(folder: str, *, before: Options | None = None, is_relayed: bool = False) -> Kept:
-    """What the resolver keeps in a folder, if it has one, and what was in force before. Raises OSError.
+def read_stored_accounts(directory: str, *, previous: Options | None = None, is_relayed: bool = False) -> StoredJwts:
+    """Return the account JWTs in the resolver's directory, if any, and those active in `previous`. Raises OSError.
 
-    `is_relayed`: a separately started resolver sends the JWTs, and its folder may not be visible from here.
+    Set `is_relayed` if a separately started resolver sends the JWTs; its directory may not be visible to this process.
     """
-    from services.shared.config.pushed_accounts import Kept  # Few nodes have any.
-    from services.shared.runtime.claims_files import stored_tokens
+    from services.shared.config.jwt.pushed_accounts import StoredJwts  # Lazy import: rarely needed.
+    from services.shared.files.jwt_store import read_jwt_files
 
-    accounts = () if before is None else before.accounts
-    standing = {account.name: account.claims.jwt for account in accounts if account.claims is not None}
-    tokens = stored_tokens(folder) if folder else {}
-    return Kept(tokens=standing | tokens if is_relayed else tokens, standing=standing)
-
-
-def _show(stop: Stop) -> int:
-    print(stop.stderr, end="", file=sys.stderr)
-    print(stop.stdout, end="")
-    return stop.code
+    accounts = () if previous is None else previous.accounts
+    active_jwts = {account.name: account.claims.jwt for account in accounts if account.claims is not None}
+    tokens = read_jwt_files(directory) if directory else {}
+    return StoredJwts(tokens=active_jwts | tokens if is_relayed else tokens, active=active_jwts)
 
 
-def _signal(request: str) -> int:
+def _print_output(output: PrintAndExit) -> int:
+    print(output.stderr, end="", file=sys.stderr)
+    print(output.stdout, end="")
+    return output.code
+
+
+def _run_signal_command(request: str) -> int:
     from services.cli.signal_command import SignalCommandError, send_signal
 
     try:
         send_signal(request)
     except SignalCommandError as error:
-        return _show(failure(str(error)))
+        return _print_output(build_error_exit(str(error)))
     return 0
 
 
-def _run(flags: FlagOverrides, start: Start) -> int:
+def _run(flags: FlagOverrides, invocation: Invocation) -> int:
     from services.shared.config.load import load_options
 
     try:
-        loaded = load_options(flags=flags, environ=start.environ, read_file=read_file, read_kept=read_kept)
-        options = start.adjust(loaded.options)
+        loaded = load_options(
+            flags=flags, environ=invocation.environ, read_file=read_file, read_stored_jwts=read_stored_accounts
+        )
+        options = invocation.adjust(loaded.options)
         _validate_start(options)
     except ConfigError as error:
-        return _show(failure(str(error)))
+        return _print_output(build_error_exit(str(error)))
     for warning in loaded.warnings:
         print(warning, file=sys.stderr)
-    _run_node(options, make_reload(flags, start), start)
+    _run_node(options, make_config_reloader(flags, invocation), invocation)
 
 
 def _validate_start(options: Options) -> None:
-    """Raises ValidationError, but for what nats-server finds out while it starts: that is told in the log."""
+    """Raise ValidationError for invalid options.
+
+    Errors that nats-server only detects during startup are logged later instead.
+    """
     from services.shared.config.validation import validate_options
-    from services.supervisor.plan import PlanError, plan_node
+    from services.supervisor.node.plan import PlanError, plan_node
 
     try:
         plan_node(options)
@@ -126,51 +141,53 @@ def _validate_start(options: Options) -> None:
     validate_options(options)
 
 
-def make_reload(flags: FlagOverrides, start: Start) -> Reload:
-    """How a node started with these flags reads its configuration again (operations 4.2)."""
+def make_config_reloader(flags: FlagOverrides, invocation: Invocation) -> ReloadFunction:
+    """Return the function that reloads the configuration of a node started with these flags."""
 
-    def read_again(before: Options) -> Reloaded:
-        from services.shared.config.diff import Refused, compare
+    def reload_config(previous: Options) -> ReloadResult:
         from services.shared.config.load import reload_options
+        from services.shared.config.reload.diff import ReloadRejected, diff_options
         from services.shared.config.validation import validate_options
 
         try:
             loaded = reload_options(
                 flags=flags,
-                environ=start.environ,
+                environ=invocation.environ,
                 read_file=read_file,
-                read_kept=partial(read_kept, before=before, is_relayed=start.only not in ("", "resolver")),
+                read_stored_jwts=partial(
+                    read_stored_accounts, previous=previous, is_relayed=invocation.only_role not in ("", "resolver")
+                ),
             )
-            options = start.adjust(loaded.options)
+            options = invocation.adjust(loaded.options)
             validate_options(options)
         except ConfigError as error:
             raise ReloadError(str(error)) from error
-        outcome = compare(old=before, new=options)
-        if isinstance(outcome, Refused):
+        outcome = diff_options(old=previous, new=options)
+        if isinstance(outcome, ReloadRejected):
             raise ReloadError(outcome.reason)
-        return Reloaded(options=outcome.options, lines=outcome.lines)
+        return ReloadResult(options=outcome.options, lines=outcome.lines)
 
-    return read_again
+    return reload_config
 
 
-def _run_node(options: Options, read_again: Reload, start: Start) -> NoReturn:
+def _run_node(options: Options, reload_config: ReloadFunction, invocation: Invocation) -> NoReturn:
     from services.cli.redaction import redact_arguments
-    from services.shared.runtime.process_end import end_process
-    from services.shared.runtime.process_name import read_arguments, set_arguments
-    from services.supervisor.app import Launch, run_node
-    from services.supervisor.roles import ROLES
+    from services.shared.process.fast_exit import exit_immediately
+    from services.shared.process.title import read_arguments, set_arguments
+    from services.supervisor.app import LaunchConfig, run_node
+    from services.supervisor.node.roles import ROLES
 
     visible = read_arguments()
     redacted = redact_arguments(visible)
     if redacted != visible:
         set_arguments(redacted)
-    launch = Launch(
+    launch = LaunchConfig(
         options=options,
-        read_again=read_again,
-        program=start.program,
-        argv=tuple(redact_arguments(start.argv)),
-        roles=tuple(role for role in ROLES if not start.only or role.name == start.only),
-        ahead=start.ahead,
-        is_separate=bool(start.only),
+        reload_config=reload_config,
+        program=invocation.program,
+        argv=tuple(redact_arguments(invocation.argv)),
+        roles=tuple(role for role in ROLES if not invocation.only_role or role.name == invocation.only_role),
+        preforked=invocation.preforked,
+        is_separate=bool(invocation.only_role),
     )
-    end_process(run_node(launch))  # a node leaves nothing to tidy up, and whoever waits for its end waits 4 ms less
+    exit_immediately(run_node(launch))  # skip interpreter cleanup, which is not needed and takes 4 ms

@@ -1,7 +1,7 @@
-"""`--signal command[=target]`: telling a running server something, by a signal (operations 3.5).
+"""`--signal command[=target]`: send a signal to a running server.
 
-The rules are pure (`parse_request`, `choose_targets`); `send_signal` reads /proc, the pid file and signals. Texts are
-nats-server's, line breaks included.
+`parse_request` and `resolve_targets` do no I/O; `send_signal` reads /proc and the pid file. Error messages match
+nats-server's, including line breaks.
 """
 
 from __future__ import annotations
@@ -27,26 +27,26 @@ _PID_FILE_BYTES_MAX: Final = 4_096
 
 
 class SignalCommandError(Exception):
-    """The command failed; the text stands behind `nats-server: `."""
+    """The signal command failed. The message is printed after `nats-server: `."""
 
 
 class SignalRequest(Struct, frozen=True, kw_only=True):
-    """What the flag says. `target` is a pid, a pid's first digits with `*`, a path, or empty."""
+    """A parsed `--signal` value. `target` is a pid, a pid prefix followed by `*`, a pid file path, or empty."""
 
     command: str
     target: str
 
 
 def parse_request(text: str) -> SignalRequest:
-    """Takes the flag's value apart. Raises SignalCommandError."""
+    """Parse a `--signal` value. Raises SignalCommandError."""
     command, *rest = text.split("=")
     if len(rest) > 1:
         raise SignalCommandError(f"invalid signal parameters: [{' '.join(rest[1:])}]")
     return SignalRequest(command=command, target=rest[0] if rest else "")
 
 
-def choose_targets(target: str, *, running: Sequence[int]) -> list[int]:
-    """The pids that a target means; `running` are the servers of this machine. Raises SignalCommandError."""
+def resolve_targets(target: str, *, running: Sequence[int]) -> list[int]:
+    """Return the pids that match `target`, given the local servers in `running`. Raises SignalCommandError."""
     digits, is_glob = target.removesuffix("*"), target.endswith("*")
     if digits and not _is_number(digits):
         raise SignalCommandError(f"invalid pid: {digits}")
@@ -61,11 +61,11 @@ def choose_targets(target: str, *, running: Sequence[int]) -> list[int]:
 
 
 def send_signal(text: str) -> None:
-    """Does what the flag says. Raises SignalCommandError."""
+    """Execute a `--signal` command. Raises SignalCommandError."""
     request = parse_request(text)
-    target = _pid_file_content(request.target)
+    target = _read_pid_file(request.target)
     needs_list = not target or target.endswith("*")
-    targets = choose_targets(target, running=running_servers() if needs_list else ())
+    targets = resolve_targets(target, running=find_server_pids() if needs_list else ())
     if request.command not in COMMANDS:
         raise SignalCommandError(f'unknown signal "{request.command}"')
     failures = ""
@@ -79,8 +79,8 @@ def send_signal(text: str) -> None:
         raise SignalCommandError(failures)
 
 
-def running_servers() -> list[int]:
-    """The pids of processes whose name has `nats-server` in it, as `pgrep` finds them; not this one."""
+def find_server_pids() -> list[int]:
+    """Return the pids of other processes whose name contains `nats-server`, like `pgrep`."""
     pids = sorted(int(name) for name in os.listdir("/proc") if name.isascii() and name.isdigit())
     return [pid for pid in pids if pid != os.getpid() and SERVER_PROGRAM in _process_name(pid)]
 
@@ -90,10 +90,10 @@ def _process_name(pid: int) -> str:
         with open(f"/proc/{pid}/comm", encoding="utf-8", errors="replace") as comm:
             return comm.read().strip()
     except OSError:
-        return ""  # it has just ended
+        return ""  # the process just exited
 
 
-def _pid_file_content(target: str) -> str:
+def _read_pid_file(target: str) -> str:
     if not target:
         return target
     try:

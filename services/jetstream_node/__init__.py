@@ -1,1 +1,1 @@
-"""Streams and consumers: a role that is a server of the cluster, with an engine and a stream thread of its own."""
+"""The JetStream role: streams and consumers, served by a process with its own engine and stream worker."""

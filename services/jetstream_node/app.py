@@ -1,4 +1,4 @@
-"""The role that keeps streams: lays its foundation, then runs it."""
+"""Entry point of the JetStream role."""
 
 from __future__ import annotations
 
@@ -7,51 +7,51 @@ from typing import Final
 
 import trio
 
-from services.jetstream_node.file_keys import LockedError
-from services.jetstream_node.foundation import lay_foundation
-from services.jetstream_node.serving_loop import Serving
-from services.jetstream_node.standing_by_loop import stand_by
-from services.shared.runtime.control import ControlChannel, Failed
-from services.shared.runtime.durable_file import DamagedFileError
-from services.shared.runtime.held_directory import DirectoryHeldError
-from services.shared.runtime.resource_limits import memory_bytes
-from services.shared.runtime.role_plan import RolePlan
+from services.jetstream_node.resources import open_resources
+from services.jetstream_node.service import JetStreamService
+from services.jetstream_node.standby import run_standby
+from services.jetstream_node.storage.encryption import DecryptionError
+from services.shared.files.atomic_write import CorruptFileError
+from services.shared.files.directory_lock import DirectoryLockedError
+from services.shared.process.control import ControlChannel, Failed
+from services.shared.process.resource_limits import memory_bytes
+from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Level, Logger
 
 SEED_BYTES: Final = 8
 
 
 def run(plan: RolePlan) -> int:
-    """Serves until told to stop; returns the exit code of the process."""
+    """Run the role until it is stopped and return the process exit code."""
     channel = ControlChannel(plan.control) if plan.control is not None else None
-    log = _log(plan, channel)
+    log = _create_logger(plan, channel)
     try:
-        foundation = lay_foundation(
+        resources = open_resources(
             plan.options,
             log,
             name=plan.identity.server_name or plan.identity.server_id,
             seed=int.from_bytes(os.urandom(SEED_BYTES)),
-            draw=os.urandom,
-            machine_bytes=memory_bytes(),
-            temporary=os.environ.get("TMPDIR", "/tmp"),
+            random_bytes=os.urandom,
+            host_memory_bytes=memory_bytes(),
+            temp_dir=os.environ.get("TMPDIR", "/tmp"),
         )
-    except LockedError as locked:
+    except DecryptionError as locked:
         log.error(f"JetStream is not available: {locked}")
         if channel is not None:
-            trio.run(stand_by, channel, plan.options)
+            trio.run(run_standby, channel, plan.options)
         return 0
-    except (OSError, ValueError, DamagedFileError, DirectoryHeldError) as error:
+    except (OSError, ValueError, CorruptFileError, DirectoryLockedError) as error:
         text = f"Can't start JetStream: {error}"
         if channel is not None:
             channel.send(Failed(text=text))
         else:
             log.fatal(text)
         return 1
-    return trio.run(Serving(plan, channel, foundation).serve)
+    return trio.run(JetStreamService(plan, channel, resources).serve)
 
 
-def _log(plan: RolePlan, channel: ControlChannel | None) -> Logger:
-    """Lines go to the supervisor, or to standard error without one."""
+def _create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
+    """Create a logger that writes to the supervisor, or to stderr if there is none."""
 
     def emit(level: Level, text: str) -> None:
         if channel is not None:

@@ -1,1 +1,1 @@
-"""The monitor role: the monitoring port of a node, over HTTP. It owns no data and asks the router for everything."""
+"""The monitor role: a node's HTTP monitoring port. It stores no data and requests everything through the router."""

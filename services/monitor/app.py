@@ -1,4 +1,4 @@
-"""The monitor role: wires the site, the link to the router and the web server, and nothing else."""
+"""Entry point of the monitor role: wires up the site, the router link and the web server."""
 
 from __future__ import annotations
 
@@ -12,56 +12,56 @@ from typing import Final
 import uvicorn
 from starlette.applications import Starlette
 
-from services.monitor.cluster.pages import ClusterPages
-from services.monitor.connections_loop import HttpConnection
-from services.monitor.control_loop import serve_control
-from services.monitor.dashboard.board_loop import Board
-from services.monitor.fleet import Fleet
-from services.monitor.metrics.page import Metrics
-from services.monitor.router_loop import RouterConnection
-from services.monitor.site import Site
-from services.monitor.web_server_loop import WebServer
-from services.monitor.why_loop import Why
+from services.monitor.cluster.endpoints import ClusterEndpoints
+from services.monitor.control import serve_control
+from services.monitor.dashboard.endpoints import Dashboard
+from services.monitor.explain import ExplainEndpoints
+from services.monitor.metrics.endpoint import MetricsEndpoint
+from services.monitor.system.client import ServerQueryClient
+from services.monitor.system.router_connection import RouterConnection
+from services.monitor.web.connection import HttpConnection
+from services.monitor.web.server import WebServer
+from services.monitor.web.site import Site
 from services.shared.config.options.node import Options
-from services.shared.runtime.control import ControlChannel, Failed, Ready
-from services.shared.runtime.https import build_tls_context
-from services.shared.runtime.link_dialer import LinkDialer
-from services.shared.runtime.node_usage import node_usage
-from services.shared.runtime.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
-from services.shared.runtime.slices import let_others_go_first
+from services.shared.net.https import build_tls_context
+from services.shared.process.control import ControlChannel, Failed, Ready
+from services.shared.process.node_usage import node_usage
+from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
+from services.shared.process.scheduling import schedule_batch
+from services.shared.role_link.dialer import LinkDialer
 from services.shared.telemetry.log import Level, Logger
 
-BACKLOG_CONNECTIONS: Final = 4096
-CONCURRENT_MAX: Final = 1024
-"""Connections at a time; more are told to come again later."""
-IDLE_S: Final = 75
-CLOSING_S: Final = 1
+LISTEN_BACKLOG: Final = 4096
+CONCURRENCY_MAX: Final = 1024
+"""Limit on concurrent connections; requests beyond it get a 503."""
+KEEP_ALIVE_TIMEOUT_S: Final = 75
+SHUTDOWN_TIMEOUT_S: Final = 1
 NICENESS: Final = 5
-"""Whoever looks at a node takes less time than its clients have."""
+"""Monitoring runs at a lower CPU priority than client traffic."""
 
 
 def run(plan: RolePlan) -> int:
-    """Serves until told to stop; returns the exit code of the process."""
+    """Serve until the supervisor stops the role, and return the exit code."""
     channel = ControlChannel(plan.control) if plan.control is not None else None
-    log = _log(plan, channel)
+    log = _build_logger(plan, channel)
     os.nice(NICENESS)
-    let_others_go_first()
+    schedule_batch()
     router = RouterConnection(LinkDialer(plan, log))
     try:
-        apps = _apps(plan, router)
+        apps = _build_apps(plan, router)
         https = plan.options.tls if plan.options.https_port else None
-        secure = build_tls_context(https) if https is not None else None
+        tls_context = build_tls_context(https) if https is not None else None
     except (OSError, ValueError) as error:
-        return _give_up(channel, log, f"Can't start monitoring: {error}")
-    # Not asyncio.run, which would wait for requests that are under way: whoever stops a node wants it gone, and the
-    # process ends with this function.
+        return _report_start_failure(channel, log, f"Can't start monitoring: {error}")
+    # asyncio.run would delay shutdown by waiting for in-flight requests. No cleanup is needed: the process exits when
+    # this function returns.
     loop = asyncio.new_event_loop()
     asyncio.set_event_loop(loop)
-    loop.run_until_complete(_serve(plan, channel, log, apps, secure, router))
+    loop.run_until_complete(_serve(plan, channel, log, apps, tls_context, router))
     return 0
 
 
-def _give_up(channel: ControlChannel | None, log: Logger, text: str) -> int:
+def _report_start_failure(channel: ControlChannel | None, log: Logger, text: str) -> int:
     if channel is None:
         log.fatal(text)
     else:
@@ -69,58 +69,76 @@ def _give_up(channel: ControlChannel | None, log: Logger, text: str) -> int:
     return 1
 
 
-def _apps(plan: RolePlan, router: RouterConnection) -> dict[str, uvicorn.Config]:
-    """What is served, by listener."""
+def _build_apps(plan: RolePlan, router: RouterConnection) -> dict[str, uvicorn.Config]:
+    """Return the web applications, keyed by listener name."""
     apps = {}
     if MONITORING_LISTENER in plan.sockets:
-        apps[MONITORING_LISTENER] = _config(_site(plan, router.fleet).app())
+        apps[MONITORING_LISTENER] = _build_uvicorn_config(_build_site(plan, router.servers).build_app())
     if PROFILE_LISTENER in plan.sockets:
-        # Only nodes with a profiling port need it.
-        from services.monitor.profiling_port import ProfilingPort
+        # Imported lazily: only needed with a profiling port.
+        from services.monitor.web.pprof import PprofSite
 
-        apps[PROFILE_LISTENER] = _config(ProfilingPort(router.link, server_id=lambda: router.fleet.own.id).app())
+        apps[PROFILE_LISTENER] = _build_uvicorn_config(
+            PprofSite(router.link, server_id=lambda: router.servers.local.id).build_app()
+        )
     return apps
 
 
-def _site(plan: RolePlan, fleet: Fleet) -> Site:
-    site = Site(fleet, configured_base_path=plan.options.http_base_path)
-    metrics = Metrics(fleet, requests=site.requests, processes=partial(node_usage, plan.node_pid))
-    site.add("/metrics", metrics.page)
-    board, why = Board(fleet), Why(fleet)
-    site.add("/ui", board.page)
-    site.add("/ui/data", board.data)
-    site.add("/why/permission", why.permission)
-    site.add("/why/delivery", why.delivery)
-    cluster = ClusterPages(fleet)
-    site.add("/safe-to-stop", cluster.safe_to_stop)
-    site.add("/why/quorum", cluster.why_quorum)
-    site.add("/why/stall", cluster.why_stall)
+def _build_site(plan: RolePlan, servers: ServerQueryClient) -> Site:
+    site = Site(servers, configured_base_path=plan.options.http_base_path)
+    metrics = MetricsEndpoint(servers, requests=site.requests, processes=partial(node_usage, plan.node_pid))
+    site.add_route("/metrics", metrics.serve)
+    dashboard, explain = Dashboard(servers), ExplainEndpoints(servers)
+    site.add_route("/ui", dashboard.serve_page)
+    site.add_route("/ui/data", dashboard.serve_data)
+    site.add_route("/why/permission", explain.permission)
+    site.add_route("/why/delivery", explain.delivery)
+    cluster = ClusterEndpoints(servers)
+    site.add_route("/safe-to-stop", cluster.safe_to_stop)
+    site.add_route("/why/quorum", cluster.why_quorum)
+    site.add_route("/why/stall", cluster.why_stall)
     return site
 
 
-def _config(app: Starlette) -> uvicorn.Config:
+def _build_uvicorn_config(app: Starlette) -> uvicorn.Config:
     config = uvicorn.Config(
-        app, http=HttpConnection, ws="none", loop="asyncio", lifespan="off", log_config=None, access_log=False,
-        server_header=False, proxy_headers=False, backlog=BACKLOG_CONNECTIONS, limit_concurrency=CONCURRENT_MAX,
-        timeout_keep_alive=IDLE_S, timeout_graceful_shutdown=CLOSING_S,
-    )  # fmt: skip
+        app,
+        http=HttpConnection,
+        ws="none",
+        loop="asyncio",
+        lifespan="off",
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        proxy_headers=False,
+        backlog=LISTEN_BACKLOG,
+        limit_concurrency=CONCURRENCY_MAX,
+        timeout_keep_alive=KEEP_ALIVE_TIMEOUT_S,
+        timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_S,
+    )
     config.load()
     return config
 
 
 async def _serve(
-    plan: RolePlan, channel: ControlChannel | None, log: Logger, apps: dict[str, uvicorn.Config],
-    secure: SSLContext | None, router: RouterConnection,
-) -> None:  # fmt: skip
+    plan: RolePlan,
+    channel: ControlChannel | None,
+    log: Logger,
+    apps: dict[str, uvicorn.Config],
+    tls_context: SSLContext | None,
+    router: RouterConnection,
+) -> None:
     starting = set(apps)
 
-    def started(name: str) -> None:
+    def on_started(name: str) -> None:
         starting.discard(name)
         if not starting and channel is not None:
             channel.send(Ready())
 
     servers = {
-        name: WebServer(app, secure=secure if name == MONITORING_LISTENER else None, on_start=partial(started, name))
+        name: WebServer(
+            app, tls_context=tls_context if name == MONITORING_LISTENER else None, on_start=partial(on_started, name)
+        )
         for name, app in apps.items()
     }
     tasks = [
@@ -128,27 +146,27 @@ async def _serve(
         for name, server in servers.items()
     ]
     if plan.is_separate:
-        tasks.append(asyncio.create_task(router.keep_open()))
+        tasks.append(asyncio.create_task(router.keep_connected()))
     if channel is not None:
         tasks.append(
-            asyncio.create_task(serve_control(channel, partial(_follow, servers.get(MONITORING_LISTENER), log)))
+            asyncio.create_task(serve_control(channel, partial(_apply_reload, servers.get(MONITORING_LISTENER), log)))
         )
-    ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-    for task in ended:
-        task.result()  # raises what ended it
+    done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for task in done:
+        task.result()  # re-raise the task's exception
 
 
-def _follow(server: WebServer | None, log: Logger, options: Options) -> None:
-    log.debugs, log.traces = options.log.debug, options.log.trace
-    if server is None or server.secure is None or options.tls is None:
+def _apply_reload(server: WebServer | None, log: Logger, options: Options) -> None:
+    log.debug_enabled, log.trace_enabled = options.log.debug, options.log.trace
+    if server is None or server.tls_context is None or options.tls is None:
         return
     try:
-        server.secure = build_tls_context(options.tls)
+        server.tls_context = build_tls_context(options.tls)
     except (OSError, ValueError) as error:
-        log.error(f"The certificates of the monitoring port stay as they were: {error}")
+        log.error(f"Failed to reload the monitoring port's TLS certificates, keeping the current ones: {error}")
 
 
-def _log(plan: RolePlan, channel: ControlChannel | None) -> Logger:
+def _build_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
     def emit(level: Level, text: str) -> None:
         if channel is not None:
             channel.send_log(level, text)

@@ -1,1 +1,1 @@
-"""The resolver: keeps the JWTs of accounts that `nsc` sends, and has them come into force."""
+"""The resolver role: stores account JWTs pushed by `nsc` and activates them on the node."""

@@ -1,1 +1,1 @@
-"""The router role: who may connect, what they may do, and the rules by which the engine forwards."""
+"""The router role: authenticates and authorizes connections, and configures the engine that routes their messages."""

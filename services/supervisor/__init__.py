@@ -1,1 +1,4 @@
-"""One process per node that starts, watches, restarts and signals the roles. Never loads trio, never starts a thread."""
+"""The supervisor: one process per node that starts, monitors, restarts and signals the roles.
+
+It never imports trio or starts threads.
+"""

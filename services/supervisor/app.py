@@ -1,7 +1,6 @@
-"""The supervisor's composition root: from options to a running node, to an exit code.
+"""Entry point of the supervisor: wires up its components and runs the node.
 
-What must be loaded before the first role is forked is imported at the top and is kept small; everything else is
-imported while the roles start. Nothing here decides.
+Top-level imports are limited to what is needed to fork the first role. The rest is imported while the roles start.
 """
 
 from __future__ import annotations
@@ -15,51 +14,54 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct, field
 
 from services.shared.config.options.node import Options
-from services.shared.runtime import garbage
-from services.shared.runtime.commit import own_commit
-from services.shared.runtime.log_stream import LogTargetError
-from services.shared.runtime.process_name import set_process_name
-from services.shared.runtime.role_plan import Identity
-from services.shared.runtime.signal_pipe import SignalPipe
-from services.shared.runtime.spawn import ForkedRole, fill_standard_descriptors
+from services.shared.files.git_commit import read_git_commit
+from services.shared.process import garbage
+from services.shared.process.role_plan import Identity
+from services.shared.process.signal_pipe import SignalPipe
+from services.shared.process.spawn import ForkedRole, fill_standard_descriptors
+from services.shared.process.title import set_process_name
+from services.shared.telemetry.log_stream import LogTargetError
 from services.shared.telemetry.release import SERVER_PROGRAM
-from services.supervisor.log_loop import LogWriter
-from services.supervisor.opening import StartError, open_node
-from services.supervisor.reload import Reload
-from services.supervisor.role_fork import fork
-from services.supervisor.role_process import RoleProcess
-from services.supervisor.roles import ROLES, RoleSpec
-from services.supervisor.signals import HANDLED
+from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
+from services.supervisor.log.writer import LogWriter
+from services.supervisor.node.roles import ROLES, RoleSpec
+from services.supervisor.node.startup import StartError, open_node
+from services.supervisor.process.fork import fork
+from services.supervisor.process.role_process import RoleProcess
+from services.supervisor.reload.result import ReloadFunction
 
 if TYPE_CHECKING:
-    from services.supervisor.readiness import RunDir
+    from services.supervisor.status.readiness import RunDir
 
 EXIT_FAILED: Final = 1
-EXIT_BROKEN: Final = 70
-TEMPORARY_DIR: Final = "/tmp"
+EXIT_INTERNAL_ERROR: Final = 70
+DEFAULT_TEMP_DIR: Final = "/tmp"
 
 
-class Launch(Struct, frozen=True, kw_only=True):
-    """How the node was started. `program` names the executable in file names and syslog, `argv` is for views.
+class LaunchConfig(Struct, frozen=True, kw_only=True):
+    """Startup parameters of a node.
 
-    `ahead` has roles, by name, that were forked before the options were known and wait for their plans.
+    `program` is the name used in file names and syslog; `argv` is shown in monitoring.
+
+    `preforked` holds the roles, by name, that were forked before the options were loaded and are waiting for their
+    plans.
     """
 
     options: Options
-    read_again: Reload
+    reload_config: ReloadFunction
     program: str = SERVER_PROGRAM
     argv: tuple[str, ...] = ()
     roles: tuple[RoleSpec, ...] = ROLES
     is_separate: bool = False
-    ahead: Mapping[str, ForkedRole] = field(default_factory=dict)
+    preforked: Mapping[str, ForkedRole] = field(default_factory=dict)
 
 
-def run_node(launch: Launch) -> int:
-    """Runs a node until it is stopped; the exit code (operations 4.1)."""
+def run_node(launch: LaunchConfig) -> int:
+    """Run a node until it stops, and return the exit code."""
     started_ns = time.time_ns()
     fill_standard_descriptors()
     set_process_name(SERVER_PROGRAM)
-    signals = SignalPipe(HANDLED)
+    signals = SignalPipe(HANDLED_SIGNALS)
     options = launch.options
     try:
         log = LogWriter(options.log, pid=os.getpid(), ident=launch.program)
@@ -68,35 +70,39 @@ def run_node(launch: Launch) -> int:
         return EXIT_FAILED
     try:
         node = open_node(
-            options, roles=launch.roles, program=launch.program, argv=launch.argv, started_ns=started_ns,
+            options,
+            roles=launch.roles,
+            program=launch.program,
+            argv=launch.argv,
+            started_ns=started_ns,
             is_separate=launch.is_separate,
-        )  # fmt: skip
+        )
     except StartError as error:
         _log_start(log, options, identity=_make_identity(options))
         log.write("FTL", str(error))
         log.close()
         return EXIT_FAILED
     identity = _make_identity(options)
-    forked = {role: launch.ahead.get(role.name) or fork(role) for role in node.plan.roles}
-    _end_unwanted(launch.ahead, wanted=forked.values())
+    forked = {role: launch.preforked.get(role.name) or fork(role) for role in node.plan.roles}
+    _release_unused_roles(launch.preforked, used=forked.values())
 
-    # From here on the roles have what they wait for; the rest is loaded beside them.
+    # Send the roles their plans first, so that they start up while the remaining modules are imported.
     running = {role.name: RoleProcess(role, process, incarnation=0) for role, process in forked.items()}
     for process in running.values():
-        process.start(node.role_plan(process.spec, options=options, identity=identity, incarnation=0))
-    from services.supervisor.announcements import Announcements
-    from services.supervisor.banner import monitor_lines
-    from services.supervisor.children_loop import ChildrenLoop
-    from services.supervisor.reload_loop import Reloader
+        process.start(node.build_role_plan(process.spec, options=options, identity=identity, incarnation=0))
+    from services.supervisor.event_loop import SupervisorLoop
+    from services.supervisor.log.banner import monitor_lines
+    from services.supervisor.reload.reloader import Reloader
+    from services.supervisor.status.files import StatusFiles
 
-    announcements = Announcements(node, log, _open_run_dir(options, log))
-    loop = ChildrenLoop(
+    status_files = StatusFiles(node, log, _open_run_dir(options, log))
+    loop = SupervisorLoop(
         node,
         identity=identity,
         running=running,
         log=log,
-        announcements=announcements,
-        reloader=Reloader(options, log, launch.read_again),
+        status_files=status_files,
+        reloader=Reloader(options, log, launch.reload_config),
     )
     _log_start(log, options, identity=identity)
     for level, text in monitor_lines(node.plan, addresses=node.addresses):
@@ -106,35 +112,35 @@ def run_node(launch: Launch) -> int:
         code = loop.run(signals)
         log.write("INF", "Server Exiting..")
     except Exception:
-        code = EXIT_BROKEN  # the roles die with this process
-        _log_own_failure(log)
-    announcements.close()
+        code = EXIT_INTERNAL_ERROR  # the roles die with this process
+        _log_traceback(log)
+    status_files.close()
     log.close()
     return code
 
 
-def _end_unwanted(ahead: Mapping[str, ForkedRole], *, wanted: Collection[ForkedRole]) -> None:
-    """Lets go of roles that the options have no use for: they end when the channel does."""
-    for forked in ahead.values():
-        if forked not in wanted:
+def _release_unused_roles(preforked: Mapping[str, ForkedRole], *, used: Collection[ForkedRole]) -> None:
+    """Close the control channels of preforked roles that are not needed, which makes them exit."""
+    for forked in preforked.values():
+        if forked not in used:
             os.close(forked.control)
             os.close(forked.output)
 
 
 def _make_identity(options: Options) -> Identity:
-    from services.shared.runtime.node_identity import make_identity  # loads a library for the keys: 4 ms
+    from services.shared.process.node_identity import make_identity  # lazy: the crypto library takes 4 ms
 
     return make_identity(server_name=options.server_name)
 
 
 def _log_start(log: LogWriter, options: Options, *, identity: Identity) -> None:
-    from services.supervisor.banner import starting_lines
+    from services.supervisor.log.banner import startup_lines
 
-    for level, text in starting_lines(options, identity=identity, commit=own_commit()):
+    for level, text in startup_lines(options, identity=identity, commit=read_git_commit()):
         log.write(level, text)
 
 
-def _log_own_failure(log: LogWriter) -> None:
+def _log_traceback(log: LogWriter) -> None:
     import traceback
 
     for line in traceback.format_exc().splitlines():
@@ -142,14 +148,14 @@ def _log_own_failure(log: LogWriter) -> None:
 
 
 def _open_run_dir(options: Options, log: LogWriter) -> RunDir | None:
-    from services.supervisor.readiness import RunDir, sweep_temporary, temporary_run_dir
+    from services.supervisor.status.readiness import RunDir, create_temp_run_dir, remove_stale_run_dirs
 
-    temporary = os.environ.get("TMPDIR", TEMPORARY_DIR)
+    temp_dir = os.environ.get("TMPDIR", DEFAULT_TEMP_DIR)
     try:
         if options.fleet.data_dir:
             return RunDir(os.path.join(options.fleet.data_dir, "run"))
-        sweep_temporary(temporary)
-        return RunDir(*temporary_run_dir(temporary, pid=os.getpid()))
+        remove_stale_run_dirs(temp_dir)
+        return RunDir(*create_temp_run_dir(temp_dir, pid=os.getpid()))
     except OSError as error:
-        log.write("WRN", f"No readiness records: {error}")
+        log.write("WRN", f"Cannot create the directory for readiness records: {error}")
         return None

@@ -1,1 +1,1 @@
-"""Operator commands that run beside a cluster: set-up, maintenance, rolling upgrades and migration."""
+"""Operator commands: setup, maintenance, rolling upgrades and migration."""

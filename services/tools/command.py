@@ -1,4 +1,4 @@
-"""What all operator commands share. Standard library only."""
+"""Error handling, progress output and locking for operator commands. Standard library only."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ INTERRUPTED: Final = 130
 
 
 class CommandError(Exception):
-    """The command cannot go on. The text is for the operator."""
+    """A fatal command error, with a message for the operator."""
 
 
 def progress(text: str) -> None:
-    """Prints a line at once, also into a pipe."""
+    """Print a line and flush it, so that it appears immediately in a pipe."""
     print(text, flush=True)
 
 
-def exit_code_of(program: str, command: Callable[[], None]) -> int:
-    """Runs a command and reports a failure without a traceback."""
+def run_command(program: str, command: Callable[[], None]) -> int:
+    """Run a command and return its exit code. Failures are reported without a traceback."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         command()
@@ -37,8 +37,8 @@ def exit_code_of(program: str, command: Callable[[], None]) -> int:
 
 
 @contextmanager
-def exclusive(state_file: Path) -> Iterator[None]:
-    """Refuses a second command on the same state file."""
+def lock_state_file(state_file: Path) -> Iterator[None]:
+    """Lock a state file. Raise CommandError if another command holds the lock."""
     with open(f"{state_file}.lock", "w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -1,4 +1,4 @@
-"""A NATS client connection from command-line options."""
+"""Opens a NATS client connection from command-line options."""
 
 from __future__ import annotations
 
@@ -27,65 +27,68 @@ RECONNECT_ATTEMPTS: Final = 30
 
 
 def add_credential_options(parser: argparse.ArgumentParser, prefix: str = "") -> None:
-    """`--PREFIXcreds` and so on. Without a prefix they default to the variables of the `nats` CLI."""
+    """Add `--PREFIXcreds` and related options.
+
+    Without a prefix, they default to the `nats` CLI's environment variables.
+    """
     for name, text in _FILES.items():
         default = None if prefix else os.environ.get(f"NATS_{name.upper()}") or None
         parser.add_argument(f"--{prefix}{name}", dest=prefix + name, metavar="FILE", default=default, help=text)
 
 
 def without_credentials(urls: str) -> str:
-    """Comma-separated URLs as they may be shown or stored."""
-    return ",".join(_split(url)[0] for url in urls.split(","))
+    """Strip the credentials from comma-separated URLs, so that they can be printed or stored."""
+    return ",".join(_split_credentials(url)[0] for url in urls.split(","))
 
 
-def _split(url: str) -> list[str]:
-    """The URL without credentials, followed by nothing, a token, or user and password."""
+def _split_credentials(url: str) -> list[str]:
+    """Return the URL without credentials, followed by its token or its user and password, if any."""
     scheme, separator, rest = url.strip().partition("://")
     login, _, address = (rest if separator else scheme).rpartition("@")
     port = "" if address.rpartition("]")[2].count(":") else ":4222"
     return [f"{scheme if separator else 'nats'}://{address}{port}", *map(unquote, login.split(":", 1) if login else ())]
 
 
-def _text(path: str) -> str:
-    """Without a byte order mark, carriage returns or trailing spaces."""
+def _read_text(path: str) -> str:
+    """Read a file, dropping a byte order mark and the whitespace around each line."""
     return "".join(f"{line.strip()}\n" for line in Path(path).read_text(encoding="utf-8-sig").splitlines())
 
 
 @asynccontextmanager
 async def connect(urls: str, options: Mapping[str, str | None], prefix: str = "") -> AsyncIterator[Client]:
-    """`options` are the parsed arguments. Raises CommandError with the cause."""
+    """Connect with the parsed command-line `options`. Raise CommandError on failure."""
     files = {name: options[prefix + name] for name in _FILES}
-    shown, login = without_credentials(urls), _split(urls.split(",")[0])[1:]
+    redacted, login = without_credentials(urls), _split_credentials(urls.split(",")[0])[1:]
     client, errors = Client(), list[Exception]()
 
     async def on_error(error: Exception) -> None:
         errors[:] = [error]
         if client.is_connected:
-            progress(f"{shown}: {error}")
+            progress(f"{redacted}: {error}")
 
     try:
         tls = None
-        if files["ca"] or files["cert"] or urlsplit(shown).scheme == "tls":
+        if files["ca"] or files["cert"] or urlsplit(redacted).scheme == "tls":
             tls = ssl.create_default_context(cafile=files["ca"])
             if files["cert"]:
                 tls.load_cert_chain(files["cert"], files["key"])
         await client.connect(
-            shown.split(","),
+            redacted.split(","),
             name="natsfleet",
             error_cb=on_error,
             tls=tls,
             token=login[0] if len(login) == 1 else None,
             user=login[0] if len(login) == 2 else None,
             password=login[1] if len(login) == 2 else None,
-            user_credentials=RawCredentials(_text(files["creds"])) if files["creds"] else None,
-            nkeys_seed_str=_text(files["nkey"]) if files["nkey"] else None,
+            user_credentials=RawCredentials(_read_text(files["creds"])) if files["creds"] else None,
+            nkeys_seed_str=_read_text(files["nkey"]) if files["nkey"] else None,
             connect_timeout=5,
             reconnect_time_wait=1,
             max_reconnect_attempts=1,
         )
-    except Exception as error:  # A malformed seed or credentials file raises errors of several libraries.
+    except Exception as error:  # several libraries raise their own errors for malformed credentials
         cause = errors[0] if errors else error
-        raise CommandError(f"cannot connect to {shown}: {str(cause) or type(cause).__name__}") from None
+        raise CommandError(f"cannot connect to {redacted}: {str(cause) or type(cause).__name__}") from None
     client.options["max_reconnect_attempts"] = RECONNECT_ATTEMPTS
     try:
         yield client

@@ -12,14 +12,14 @@ TIMEOUT_S: Final = 15.0
 
 
 class Response(NamedTuple):
-    """Status 0 means that no response came; `text` is then the reason."""
+    """An HTTP response. Status 0 means that the request failed, with the error in `text`."""
 
     status: int
     text: str
 
 
 def probe(url: str) -> Response:
-    """A GET that ignores proxy variables, which Docker copies into containers."""
+    """Send a GET request, ignoring the proxy variables that Docker copies into containers."""
     try:
         try:
             response = urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=TIMEOUT_S)
@@ -32,7 +32,7 @@ def probe(url: str) -> Response:
 
 
 def main(arguments: list[str]) -> int:
-    """Exit code 0 if the response is 200, as a container health check needs it."""
+    """Print the response and return 0 if its status is 200, for use as a container health check."""
     parser = argparse.ArgumentParser(prog="natsfleet health", description="Prints /healthz; exits with 0 if it is ok.")
     parser.add_argument("url", nargs="?", default="http://127.0.0.1:8222/healthz")
     response = probe(parser.parse_args(arguments).url)

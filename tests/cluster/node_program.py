@@ -1,7 +1,7 @@
-"""Runs a supervisor with test roles: `python -m tests.cluster.node_program FILE`, the node described as JSON in FILE.
+"""Run a supervisor with test roles: `python -m tests.cluster.node_program FILE`.
 
-The file is read again on a reload. Keys: `roles` (rows of the role table), the rest are options; nested objects are
-the nested options of that name.
+FILE describes the node in JSON and is re-read on reload. `roles` holds the rows of the role table. All other keys are
+options, with nested objects for option blocks.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from msgspec.structs import replace
 
 from services.shared.config.options.node import FleetOptions, LogOptions, Options
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.runtime.parent_death import set_parent_death_signal
-from services.shared.runtime.process_end import end_process
-from services.supervisor.app import Launch, run_node
-from services.supervisor.reload import Reloaded, ReloadError
-from services.supervisor.roles import RoleSpec
+from services.shared.process.fast_exit import exit_immediately
+from services.shared.process.parent_death import set_parent_death_signal
+from services.supervisor.app import LaunchConfig, run_node
+from services.supervisor.node.roles import RoleSpec
+from services.supervisor.reload.result import ReloadError, ReloadResult
 
 _NESTED = {"log": LogOptions, "fleet": FleetOptions, "websocket": WebsocketOptions}
 
@@ -35,15 +35,15 @@ def read_roles(path: str) -> tuple[RoleSpec, ...]:
     return tuple(RoleSpec(**{**row, "listeners": tuple(row.get("listeners", ()))}) for row in _read(path)["roles"])
 
 
-def read_again(path: str, before: Options) -> Reloaded:
+def reload_options(path: str, before: Options) -> ReloadResult:
     try:
         after = read_options(path)
     except ValueError as error:
         raise ReloadError(str(error)) from error
     if after.max_payload_bytes == before.max_payload_bytes:
-        return Reloaded(options=after, lines=("Reloaded server configuration",))
+        return ReloadResult(options=after, lines=("Reloaded server configuration",))
     changed = f"Reloaded: max_payload = {after.max_payload_bytes}"
-    return Reloaded(options=after, lines=(changed, "Reloaded server configuration"))
+    return ReloadResult(options=after, lines=(changed, "Reloaded server configuration"))
 
 
 def _read(path: str) -> dict[str, Any]:
@@ -53,14 +53,14 @@ def _read(path: str) -> dict[str, Any]:
 
 
 if __name__ == "__main__":
-    # A test run that is killed leaves no node behind.
+    # Do not leave an orphaned node behind if the test run is killed.
     set_parent_death_signal(signal.SIGKILL, parent=os.getppid())
-    described = sys.argv[1]
-    launch = Launch(
-        options=read_options(described),
-        read_again=lambda before: read_again(described, before),
+    spec_path = sys.argv[1]
+    launch = LaunchConfig(
+        options=read_options(spec_path),
+        reload_config=lambda before: reload_options(spec_path, before),
         program="natsfleet-test",
         argv=tuple(sys.argv),
-        roles=read_roles(described),
+        roles=read_roles(spec_path),
     )
-    end_process(run_node(launch))
+    exit_immediately(run_node(launch))

@@ -1,4 +1,4 @@
-"""A supervised node of test roles as a real process, with deadlines on everything."""
+"""Harness that runs a supervisor with test roles in a subprocess. Every wait has a timeout."""
 
 from __future__ import annotations
 
@@ -15,20 +15,25 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from services.supervisor.readiness import ReadinessRecord, read_records
+from services.supervisor.status.readiness import ReadinessRecord, read_records
 
 ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_SECONDS = 10.0
 T = TypeVar("T")
 
-ECHO = {"name": "router", "module": "tests.cluster.roles.echo", "comm": "nf-router", "listeners": ["nats"],
-        "essential": True}  # fmt: skip
+ECHO = {
+    "name": "router",
+    "module": "tests.cluster.roles.echo",
+    "comm": "nf-router",
+    "listeners": ["nats"],
+    "essential": True,
+}
 
 
 def eventually(
     condition: Callable[[], T], *, seconds: float = DEADLINE_SECONDS, what: Callable[[], str] | None = None
 ) -> T:
-    """The first true value of the condition; fails when there is none before the deadline."""
+    """Poll `condition` and return its first truthy value. Fail on timeout."""
     deadline = time.monotonic() + seconds
     pause = 0.001
     while True:
@@ -42,21 +47,27 @@ def eventually(
 
 
 class SupervisedNode:
-    """A running `tests.cluster.node_program`; its standard error goes to `log_path` unless a descriptor is given.
+    """A running `tests.cluster.node_program`. Its stderr goes to `log_path` unless a descriptor is given.
 
-    `redirects` are a shell's, such as `2>&-`.
+    `redirects` holds shell redirections such as `2>&-`.
     """
 
     def __init__(
-        self, folder: Path, *, roles: list[dict[str, Any]], stderr: int | None, redirects: str, options: dict[str, Any]
+        self,
+        directory: Path,
+        *,
+        roles: list[dict[str, Any]],
+        stderr: int | None,
+        redirects: str,
+        options: dict[str, Any],
     ):
-        self.folder = folder
-        self.log_path = folder / "stderr.log"
-        self.description = folder / "node.json"
-        self.data_dir = folder / "data"
+        self.directory = directory
+        self.log_path = directory / "stderr.log"
+        self.spec_path = directory / "node.json"
+        self.data_dir = directory / "data"
         self.options = {"host": "127.0.0.1", "port": -1, "fleet": {"data_dir": str(self.data_dir)}, **options}
         self.roles = roles
-        self.describe()
+        self.write_spec()
         with self.log_path.open("wb") as log:
             self.process = subprocess.Popen(
                 [
@@ -67,7 +78,7 @@ class SupervisedNode:
                     sys.executable,
                     "-m",
                     "tests.cluster.node_program",
-                    str(self.description),
+                    str(self.spec_path),
                 ],
                 cwd=ROOT,
                 stderr=log if stderr is None else stderr,
@@ -75,10 +86,10 @@ class SupervisedNode:
                 start_new_session=True,
             )
 
-    def describe(self, **changed: Any) -> None:
-        """Writes the description, which a reload reads again."""
+    def write_spec(self, **changed: Any) -> None:
+        """Update the options and write the node's JSON file, which is re-read on reload."""
         self.options.update(changed)
-        self.description.write_text(json.dumps({**self.options, "roles": self.roles}))
+        self.spec_path.write_text(json.dumps({**self.options, "roles": self.roles}))
 
     @property
     def pid(self) -> int:
@@ -88,8 +99,8 @@ class SupervisedNode:
     def log(self) -> str:
         return self.log_path.read_text()
 
-    def texts(self) -> list[str]:
-        """The log without pid, time and level."""
+    def log_messages(self) -> list[str]:
+        """Return the log lines without PID, timestamp and level."""
         return [re.sub(r"^\[\d+\] (?:\S+ \S+ )?\[\w+\] ", "", line) for line in self.log.splitlines()]
 
     def wait_log(self, text: str, *, count: int = 1) -> None:
@@ -99,7 +110,7 @@ class SupervisedNode:
         return read_records(str(self.data_dir / "run")).get(role)
 
     def wait_ready(self, role: str = "router", *, other_than: int = 0) -> ReadinessRecord:
-        """The readiness record of the role, of another process than the given one."""
+        """Wait for a readiness record of `role` whose PID differs from `other_than`."""
 
         def ready() -> ReadinessRecord | None:
             assert self.process.poll() is None, self.log
@@ -109,7 +120,7 @@ class SupervisedNode:
         return eventually(ready, what=lambda: f"{role} ready:\n{self.log}")
 
     def connect(self) -> tuple[socket.socket, dict[str, Any]]:
-        """A connection to the echo role, and what it said about itself."""
+        """Connect to the echo role and return the socket and the role's process info."""
         record = self.record("supervisor")
         assert record is not None
         connection = socket.create_connection(("127.0.0.1", record.ports["nats"]), timeout=DEADLINE_SECONDS)
@@ -129,15 +140,15 @@ class SupervisedNode:
 
 @contextmanager
 def supervised(
-    folder: Path,
+    directory: Path,
     *,
     roles: list[dict[str, Any]] | None = None,
     stderr: int | None = None,
     redirects: str = "",
     **options: Any,
 ) -> Iterator[SupervisedNode]:
-    """A node that is certainly gone afterwards, with all its roles."""
-    node = SupervisedNode(folder, roles=roles or [ECHO], stderr=stderr, redirects=redirects, options=options)
+    """Run a node, and kill its process group on exit if it is still running."""
+    node = SupervisedNode(directory, roles=roles or [ECHO], stderr=stderr, redirects=redirects, options=options)
     try:
         yield node
     finally:
@@ -146,8 +157,8 @@ def supervised(
         node.process.wait(timeout=DEADLINE_SECONDS)
 
 
-def is_gone(pid: int) -> bool:
-    """Whether the process is dead: no such process, or a zombie that nobody has reaped yet."""
+def has_exited(pid: int) -> bool:
+    """Return whether the process no longer exists or is a zombie."""
     try:
         with open(f"/proc/{pid}/stat", "rb") as stat:
             return stat.read().rpartition(b")")[2].split()[0] in (b"Z", b"X")

@@ -1,14 +1,14 @@
-"""What tests of streams share."""
+"""Fixtures shared by the JetStream tests."""
 
 from __future__ import annotations
 
 import pytest
 
 from tests.conftest import Dial, StartServer
-from tests.kit.jetstream import JETSTREAM, Asker
+from tests.kit.jetstream import JETSTREAM, JetStreamClient
 
 
 @pytest.fixture
-async def js(shared_server: StartServer, login: Dial) -> Asker:
-    """Asks a server that keeps streams."""
-    return await Asker(await login(shared_server(JETSTREAM), headers=True, no_responders=True)).open()
+async def js(shared_server: StartServer, login: Dial) -> JetStreamClient:
+    """A JetStream API client connected to the shared server."""
+    return await JetStreamClient(await login(shared_server(JETSTREAM), headers=True, no_responders=True)).open()

@@ -1,1 +1,1 @@
-"""Data survives what operators do: new and full disks, lost quorums, upgrades."""
+"""Data survives replaced and full disks, lost quorums and upgrades."""

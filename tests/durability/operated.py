@@ -1,11 +1,11 @@
-"""A monitored cluster and what an operator does to it."""
+"""A cluster with monitoring enabled, and the actions of its operator."""
 
 import shutil
 
 import trio
 
 from tests.kit.eventually import eventually
-from tests.kit.jetstream import asker_at, header_block
+from tests.kit.jetstream import header_block, jetstream_client
 from tests.kit.monitoring import get
 from tests.topology.layouts import addresses
 
@@ -17,8 +17,8 @@ no_auth_user: app
 RECOVERY_S = 60
 
 
-class Operated:
-    """Nodes `n1`, `n2` and so on. `options` maps a node to further arguments of its server."""
+class OperatedCluster:
+    """Nodes `n1`, `n2` and so on. `options` maps a node name to extra server arguments."""
 
     def __init__(self, fleet, count=3, *, options=None):
         self.fleet = fleet
@@ -49,11 +49,11 @@ class Operated:
             for folder in self.store(name).iterdir():
                 shutil.rmtree(folder)
 
-    def asker(self, name="n1", user="app"):
-        return asker_at(self.fleet[name], user)
+    def client(self, name="n1", user="app"):
+        return jetstream_client(self.fleet[name], user)
 
-    async def healthy(self):
-        """Waits until `/healthz` is ok on every running node."""
+    async def wait_healthy(self):
+        """Wait until `/healthz` is ok on every running node."""
         errors = {}
 
         async def is_healthy():
@@ -66,14 +66,14 @@ class Operated:
         except AssertionError as error:
             raise AssertionError(f"not healthy: {errors}") from error
 
-    async def logs(self, name, text):
+    async def wait_for_log(self, name, text):
         await eventually(lambda: text in self.fleet[name].log_text(), within_s=RECOVERY_S, what=f"{name} to log {text}")
 
     async def seed(self, stream="ORDERS", *, at="n1", **config):
-        """Creates a stream with 20 messages, and waits until each replica has them."""
-        await self.healthy()
-        async with self.asker(at) as js:
-            await js.until_created(stream, **config)
+        """Create a stream with 20 messages and wait until every replica has them."""
+        await self.wait_healthy()
+        async with self.client(at) as js:
+            await js.create_stream_when_ready(stream, **config)
             for number in range(1, 21):
                 assert (await js.publish(f"{stream}.new", b"order %d" % number))["seq"] == number
 
@@ -83,22 +83,22 @@ class Operated:
 
             await eventually(is_replicated, within_s=RECOVERY_S)
 
-    async def serves(self, stream="ORDERS", *, at="n1", count=20):
-        """Waits until a stream has `count` messages, and stores one more."""
-        async with self.asker(at) as js:
-            await js.until_stored(stream, count, within_s=RECOVERY_S)
+    async def check_serving(self, stream="ORDERS", *, at="n1", count=20):
+        """Wait until a stream has `count` messages, then publish one more."""
+        async with self.client(at) as js:
+            await js.wait_for_messages(stream, count, within_s=RECOVERY_S)
             ack = await eventually(lambda: try_publish(js, f"{stream}.new", f"after {count}"), within_s=RECOVERY_S)
             assert ack["seq"] == count + 1
 
 
 async def try_request(js, subject, body=b"", *fields):
-    """The reply, or None after a second without one."""
+    """Return the reply, or None after a one-second timeout."""
     with trio.move_on_after(1):
-        return await js.ask(subject, body, headers=header_block(*fields) if fields else b"")
+        return await js.request(subject, body, headers=header_block(*fields) if fields else b"")
     return None
 
 
 async def try_publish(js, subject, text):
-    """The PubAck of an idempotent publish, or None."""
+    """Publish with a message ID and return the PubAck, or None on failure."""
     reply = await try_request(js, subject, text.encode(), f"Nats-Msg-Id: {text}")
     return reply.json() if reply and reply.payload and "error" not in reply.json() else None

@@ -1,4 +1,4 @@
-"""Random operator actions on five nodes under load, each begun when every `/healthz` is ok."""
+"""Random operator actions on five nodes under load. Each starts once every `/healthz` is ok."""
 
 import base64
 import itertools
@@ -11,9 +11,9 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from tests.durability.operated import RECOVERY_S, Operated, try_publish, try_request
+from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish, try_request
 from tests.faults.lengths import is_long_run
-from tests.kit.eventually import eventually, holds
+from tests.kit.eventually import consistently, eventually
 from tests.kit.small_disks import fill, small_disk
 
 STREAMS = {"R2": 2, "R3": 3, "R5": 5}
@@ -28,7 +28,7 @@ class Load:
         self._numbers = itertools.count()
 
     async def run(self, node):
-        async with self.cluster.asker(node) as publisher, self.cluster.asker(node) as consumer:
+        async with self.cluster.client(node) as publisher, self.cluster.client(node) as consumer:
 
             async def step():
                 text = str(next(self._numbers))
@@ -37,7 +37,7 @@ class Load:
                 await self.consume(consumer)
                 return True
 
-            await holds(step, for_s=float("inf"))
+            await consistently(step, for_s=float("inf"))
 
     async def consume(self, js):
         await js.pull(self.stream, "worker", {"batch": 100, "no_wait": True})
@@ -52,7 +52,7 @@ class Load:
         await eventually(lambda: len(self.consumed) > before, within_s=RECOVERY_S, what=f"progress of {self.stream}")
 
     async def check(self):
-        async with self.cluster.asker() as js:
+        async with self.cluster.client() as js:
             await eventually(lambda: self.consume(js), within_s=RECOVERY_S, what=f"the consumer of {self.stream}")
             for seq, text in self.acknowledged.items():
                 stored = await js.api(f"STREAM.MSG.GET.{self.stream}", seq=seq)
@@ -68,12 +68,12 @@ async def wipe(cluster, node, _others):
     cluster.start(node)
 
 
-async def old_copy(cluster, node, _others):
+async def restore_old_copy(cluster, node, _others):
     copy = cluster.fleet.folder / f"copy-{node}"
     if not copy.exists():
         cluster.fleet.kill(node)
         shutil.copytree(cluster.store(node), copy)
-        await cluster.start(node).healthy()
+        await cluster.start(node).wait_healthy()
     cluster.wipe(node)
     shutil.copytree(copy, cluster.store(node), dirs_exist_ok=True)
     cluster.start(node)
@@ -81,16 +81,16 @@ async def old_copy(cluster, node, _others):
 
 async def remove_peer(cluster, node, others):
     cluster.wipe(node)
-    async with cluster.asker(others[0], "sys") as system:
+    async with cluster.client(others[0], "sys") as system:
         await eventually(lambda: system.try_api("SERVER.REMOVE", peer=node), within_s=RECOVERY_S, what="the removal")
-    await cluster.healthy()
+    await cluster.wait_healthy()
     cluster.start(node)
 
 
 async def rescue(cluster, node, others):
     for name in (node, *others[2:]):
         cluster.fleet.kill(name)
-    async with cluster.asker(others[0], "sys") as system:
+    async with cluster.client(others[0], "sys") as system:
 
         async def has_leader():
             await system.try_api("META.RESCUE", quorum_needed=2)
@@ -103,51 +103,51 @@ async def rescue(cluster, node, others):
     cluster.start(node, *others[2:])
 
 
-async def full_disk(cluster, node, others):
+async def fill_disk(cluster, node, others):
     filler = fill(cluster.store(node))
-    async with cluster.asker(others[0]) as js:
+    async with cluster.client(others[0]) as js:
         for _ in range(20):
             await try_request(js, "BULK.a", bytes(128 << 10))
     filler.unlink()
 
 
-ACTIONS = [crash, wipe, old_copy, full_disk, remove_peer, rescue]
+ACTIONS = [crash, wipe, restore_old_copy, fill_disk, remove_peer, rescue]
 
 
 @pytest.fixture
 def cluster(fleet):
-    made = Operated(fleet, 5)
+    operated = OperatedCluster(fleet, 5)
     with ExitStack() as stack:
-        for name in made.names:
-            made.store(name).mkdir()
-            stack.enter_context(small_disk(made.store(name), megabytes=128))
+        for name in operated.names:
+            operated.store(name).mkdir()
+            stack.enter_context(small_disk(operated.store(name), megabytes=128))
             stack.callback(fleet.kill, name)
-        yield made.start()
+        yield operated.start()
         print(fleet.logs())
 
 
 async def test_operator_actions_lose_nothing_and_stall_no_consumer(cluster):
-    chance = random.Random(int(os.environ.get("FAULT_SEED", "1")))
-    actions = chance.choices(ACTIONS, weights=[3, 4, 3, 3, 1, 1], k=100) if is_long_run() else ACTIONS
-    await cluster.healthy()
-    async with cluster.asker() as js:
-        await js.until_created("BULK", num_replicas=5, max_msgs=10)
+    rng = random.Random(int(os.environ.get("FAULT_SEED", "1")))
+    actions = rng.choices(ACTIONS, weights=[3, 4, 3, 3, 1, 1], k=100) if is_long_run() else ACTIONS
+    await cluster.wait_healthy()
+    async with cluster.client() as js:
+        await js.create_stream_when_ready("BULK", num_replicas=5, max_msgs=10)
         for stream, replicas in STREAMS.items():
-            await js.until_created(stream, num_replicas=replicas)
-            await js.consumer(stream, "worker", ack_wait=10**9)
-    await cluster.healthy()
+            await js.create_stream_when_ready(stream, num_replicas=replicas)
+            await js.create_consumer(stream, "worker", ack_wait=10**9)
+    await cluster.wait_healthy()
     loads = [Load(cluster, stream) for stream in STREAMS]
     for number, action in enumerate(actions, 1):
-        node, *others = chance.sample(cluster.names, 5)
+        node, *others = rng.sample(cluster.names, 5)
         print(number, action.__name__, node, flush=True)
         async with trio.open_nursery() as nursery:
             for load in loads:
                 nursery.start_soon(load.run, others[0])
             for load in loads:
                 await load.advances()
-            await cluster.healthy()
+            await cluster.wait_healthy()
             await action(cluster, node, others)
-            await cluster.healthy()
+            await cluster.wait_healthy()
             nursery.cancel_scope.cancel()
     for load in loads:
         await load.check()

@@ -6,7 +6,7 @@ import shutil
 
 import pytest
 
-from tests.durability.operated import ACCOUNTS, Operated
+from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.faults.lengths import is_long_run
 from tests.kit.monitoring import get
 from tests.kit.small_disks import small_disk
@@ -21,15 +21,15 @@ def disk(fleet, request):
         fleet.kill("n1")
 
 
-async def limits(fleet):
+async def fetch_limits(fleet):
     return (await get(fleet["n1"], "/jsz")).json()["config"]
 
 
-async def test_overwrites_of_a_small_bucket_take_little_disk_space(fleet, disk):
+async def test_kv_overwrites_use_bounded_disk_space(fleet, disk):
     keys, peak = 4096, 0
     batch = b"".join(b"PUB KV.%d 220\r\n%b\r\n" % (key, bytes(220)) for key in range(1, keys))
-    async with Operated(fleet, 1).start().asker() as js:
-        await js.stream("KV", max_msgs_per_subject=1)
+    async with OperatedCluster(fleet, 1).start().client() as js:
+        await js.create_stream("KV", max_msgs_per_subject=1)
         for total in range(keys, (5_000_000 if is_long_run() else 500_000) + keys, keys):
             await js.client.send(batch)
             assert await js.publish("KV.0") == {"stream": "KV", "seq": total}
@@ -39,26 +39,26 @@ async def test_overwrites_of_a_small_bucket_take_little_disk_space(fleet, disk):
     assert peak < 64 << 20
 
 
-async def test_a_restart_keeps_the_default_storage_limit(fleet, disk):
-    cluster = Operated(fleet, 1).start()
-    async with cluster.asker() as js:
-        await js.stream("BIG")
+async def test_restart_keeps_default_storage_limit(fleet, disk):
+    cluster = OperatedCluster(fleet, 1).start()
+    async with cluster.client() as js:
+        await js.create_stream("BIG")
         for _ in range(200):
             assert "error" not in await js.publish("BIG.a", bytes(128 << 10))
-    before = (await limits(fleet))["max_storage"]
-    await cluster.start().serves("BIG", count=200)
-    assert (await limits(fleet))["max_storage"] == pytest.approx(before, abs=1 << 20)
+    before = (await fetch_limits(fleet))["max_storage"]
+    await cluster.start().check_serving("BIG", count=200)
+    assert (await fetch_limits(fleet))["max_storage"] == pytest.approx(before, abs=1 << 20)
 
 
-async def test_a_reload_changes_the_storage_limit(fleet):
-    async with Operated(fleet, 1).start(jetstream="max_file_store: 8MB").asker() as js:
-        await js.refused("STREAM.CREATE.BIG", 10047, name="BIG", max_bytes=16 << 20)
+async def test_reload_changes_storage_limit(fleet):
+    async with OperatedCluster(fleet, 1).start(jetstream="max_file_store: 8MB").client() as js:
+        await js.expect_api_error("STREAM.CREATE.BIG", 10047, name="BIG", max_bytes=16 << 20)
         fleet.reload("n1", "server_name: n1\n" + ACCOUNTS + fleet.jetstream("n1", "max_file_store: 32MB"))
-        await js.until_created("BIG", max_bytes=16 << 20)
-    assert (await limits(fleet))["max_storage"] == 32 << 20
+        await js.create_stream_when_ready("BIG", max_bytes=16 << 20)
+    assert (await fetch_limits(fleet))["max_storage"] == 32 << 20
 
 
-async def ask_each(js, requests):
+async def request_all(js, requests):
     for start in range(0, len(requests), 100):
         for subject, body in requests[start : start + 100]:
             await js.send(subject, json.dumps(body).encode())
@@ -69,12 +69,12 @@ async def ask_each(js, requests):
 async def test_many_streams_work_with_few_descriptors(fleet):
     count, limit = (10_000, 1024) if is_long_run() else (400, 256)
     names = [f"S{number}" for number in range(count)]
-    cluster = Operated(fleet, 1, options={"n1": {"wrapper": ["prlimit", f"--nofile=128:{limit}"]}}).start()
+    cluster = OperatedCluster(fleet, 1, options={"n1": {"wrapper": ["prlimit", f"--nofile=128:{limit}"]}}).start()
     assert resource.prlimit(fleet["n1"].role_pid("nf-jetstream"), resource.RLIMIT_NOFILE) == (limit, limit)
-    async with cluster.asker() as js:
-        await ask_each(js, [(f"$JS.API.STREAM.CREATE.{name}", {"name": name}) for name in names])
-        await ask_each(js, [(name, name) for name in names])
-    await cluster.start().healthy()
-    async with cluster.asker() as js:
-        await ask_each(js, [(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}) for name in names])
+    async with cluster.client() as js:
+        await request_all(js, [(f"$JS.API.STREAM.CREATE.{name}", {"name": name}) for name in names])
+        await request_all(js, [(name, name) for name in names])
+    await cluster.start().wait_healthy()
+    async with cluster.client() as js:
+        await request_all(js, [(f"$JS.API.STREAM.MSG.GET.{name}", {"seq": 1}) for name in names])
     assert "[ERR]" not in fleet["n1"].log_text()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from tests.durability.operated import Operated
+from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
 from tests.topology.layouts import Operator
@@ -16,16 +16,16 @@ STORES = {"plain": (1, ""), "encrypted": (1, "key: fixture"), "cluster": (3, "")
 
 
 async def write_streams(fleet, count, jetstream, options):
-    """Leaves 20 messages and a consumer in a checkpoint; one more message, an ack and a deletion are only in the WAL."""
-    cluster = Operated(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
+    """Leave 20 messages and a consumer in a checkpoint, and one more message, an ack and a deletion only in the WAL."""
+    cluster = OperatedCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
     await cluster.start(jetstream=jetstream).seed(num_replicas=count)
-    async with cluster.asker() as js:
-        await js.consumer("ORDERS", "worker")
+    async with cluster.client() as js:
+        await js.create_consumer("ORDERS", "worker")
     cluster.stop(*cluster.names)
-    await cluster.start(jetstream=jetstream).serves()
-    async with cluster.asker() as js:
+    await cluster.start(jetstream=jetstream).check_serving()
+    async with cluster.client() as js:
         await js.pull("ORDERS", "worker")
-        await js.ack(await js.received())
+        await js.ack(await js.next_delivery())
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=2, no_erase=True)
 
 
@@ -43,7 +43,7 @@ async def main(release, target):
     with tarfile.open(target, "w:xz") as archive:
         for name in (*STORES, "resolver"):
             with tempfile.TemporaryDirectory() as folder:
-                with deployment(ServerKind.OURS, Path(folder)) as fleet:
+                with deployment(ServerKind.NATSFLEET, Path(folder)) as fleet:
                     certificates = set(fleet.folder.iterdir())
                     if name in STORES:
                         await write_streams(fleet, *STORES[name], options)

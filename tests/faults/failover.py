@@ -1,7 +1,8 @@
-"""`python -m tests.faults.failover [--strikes N]`: how long publishing rests when a stream's leader is killed under load.
+"""`python -m tests.faults.failover [--strikes N]`: measures the publish outage when a stream leader is killed under
+load.
 
-A stream with three replicas, a publisher on each node, and a pulse of single messages: what counts is the time from the kill
-to the acknowledgement of a message that was sent after it. For people: no test asserts it.
+It uses an R3 stream, one publisher per node and a periodic probe. The outage is the time from the kill to the ack of a
+probe sent after it. This is a manual measurement; no test asserts on it.
 """
 
 from __future__ import annotations
@@ -13,40 +14,40 @@ from pathlib import Path
 
 import trio
 
-from tests.faults.striking import all_run, kill_keeper
+from tests.faults.role_faults import kill_jetstream_role, wait_for_jetstream_roles
 from tests.faults.test_stream_faults import Publisher
 from tests.kit.eventually import eventually
-from tests.kit.rawclient import raw_client
+from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.raw_client import raw_client
 from tests.kit.servers import Server
-from tests.kit.stream_clusters import stream_cluster
 
-PULSE_S = 0.01
-WARM = 2_000
-"""Acknowledgements of each publisher between two kills."""
+PROBE_INTERVAL_S = 0.01
+ACKS_BETWEEN_KILLS = 2_000
+"""Counted per publisher."""
 
 
-class Pulse:
-    """Publishes a message every few milliseconds, whatever comes back."""
+class Probe:
+    """Publishes a message at a fixed interval without waiting for acks."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
         self.sent = 0
         self.acked = (0, 0.0)
-        """The last message that was acknowledged, and when that was."""
+        """Number and ack time of the latest acknowledged message."""
 
     async def run(self) -> None:
-        """Beats for ever."""
+        """Publish until cancelled."""
         async with raw_client(self._server) as client, trio.open_nursery() as nursery:
             await client.connect(headers=True, no_responders=True)
             await client.subscribe("_INBOX.pulse.*")
 
-            async def beat() -> None:
+            async def send_probes() -> None:
                 while True:
                     self.sent += 1
                     await client.send(b"PUB KEPT.a _INBOX.pulse.%d 1\r\nx\r\n" % self.sent)
-                    await trio.sleep(PULSE_S)
+                    await trio.sleep(PROBE_INTERVAL_S)
 
-            nursery.start_soon(beat)
+            nursery.start_soon(send_probes)
             while True:
                 message = await client.expect_message(within_s=60)
                 number = int(message.subject.rpartition(".")[2])
@@ -54,36 +55,37 @@ class Pulse:
                     self.acked = number, trio.current_time()
 
 
-async def measure(strikes: int, folder: Path) -> None:
-    """Kills one leader after another."""
-    rests_ms = []
-    async with stream_cluster(folder) as cluster:
-        async with cluster.asker("n1") as js:
-            await js.stream("KEPT", num_replicas=3)
-        publishers, pulse = [Publisher(server) for server in cluster.servers.values()], Pulse(cluster.servers["n1"])
+async def measure(kills: int, folder: Path) -> None:
+    """Kill the leader repeatedly and print each outage."""
+    pauses_ms = []
+    async with jetstream_cluster(folder) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream("KEPT", num_replicas=3)
+        publishers, probe = [Publisher(server) for server in cluster.servers.values()], Probe(cluster.servers["n1"])
         async with trio.open_nursery() as nursery:
-            for load in (*publishers, pulse):
+            for load in (*publishers, probe):
                 nursery.start_soon(load.run)
-            for _ in range(strikes):
-                wanted = min(len(publisher.acked) for publisher in publishers) + WARM
+            for _ in range(kills):
+                target = min(len(publisher.acked) for publisher in publishers) + ACKS_BETWEEN_KILLS
                 await eventually(
-                    lambda wanted=wanted: all(len(publisher.acked) > wanted for publisher in publishers), within_s=60,
+                    lambda target=target: all(len(publisher.acked) > target for publisher in publishers),
+                    within_s=60,
                     what="acknowledgements",
-                )  # fmt: skip
-                await all_run(cluster)
-                await cluster.caught_up("KEPT", asked="n1")
-                leader = await cluster.another_leader("KEPT", asked="n1", than=("",))
-                before, killed = pulse.sent, trio.current_time()
-                await kill_keeper(cluster, leader)
-                await eventually(lambda before=before: pulse.acked[0] > before, within_s=60, what="an acknowledgement")
-                rests_ms.append(round((pulse.acked[1] - killed) * 1000))
-                print(f"{leader} killed: {rests_ms[-1]} ms", flush=True)
+                )
+                await wait_for_jetstream_roles(cluster)
+                await cluster.wait_caught_up("KEPT", via="n1")
+                leader = await cluster.wait_for_new_leader("KEPT", via="n1", excluding=("",))
+                before, killed = probe.sent, trio.current_time()
+                await kill_jetstream_role(cluster, leader)
+                await eventually(lambda before=before: probe.acked[0] > before, within_s=60, what="an acknowledgement")
+                pauses_ms.append(round((probe.acked[1] - killed) * 1000))
+                print(f"{leader} killed: {pauses_ms[-1]} ms", flush=True)
             nursery.cancel_scope.cancel()
-    print(f"median {statistics.median(rests_ms):.0f} ms, longest {max(rests_ms)} ms of {strikes}")
+    print(f"median {statistics.median(pauses_ms):.0f} ms, longest {max(pauses_ms)} ms of {kills}")
 
 
 def main() -> None:
-    """Prints one line for each kill."""
+    """Parse the arguments and run the measurement."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.failover")
     parser.add_argument("--strikes", type=int, default=10)
     with tempfile.TemporaryDirectory() as folder:

@@ -1,4 +1,4 @@
-"""A node with the real router under the real supervisor, for tests that break it."""
+"""A supervised node with the real router, for router fault tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROUTER = {
 
 
 class RouterNode:
-    """The node as the raw client sees it."""
+    """Adapts a supervised node to the interface that the raw client expects."""
 
     host = "127.0.0.1"
 
@@ -28,7 +28,7 @@ class RouterNode:
 
     @property
     def client_port(self) -> int:
-        """The port for clients, which never changes while the node lives."""
+        """The client port, which is stable across router restarts."""
         record = self.node.record("supervisor")
         assert record is not None, self.node.log
         return record.ports["nats"]
@@ -36,7 +36,7 @@ class RouterNode:
 
 @contextmanager
 def router_node(folder: Path, **options: Any) -> Iterator[RouterNode]:
-    """A node that serves, and is certainly gone afterwards."""
+    """Start a node, wait until it is ready and stop it on exit."""
     with supervised(folder, roles=[ROUTER], **options) as node:
         node.wait_ready()
         yield RouterNode(node)

@@ -1,6 +1,6 @@
-"""A control plane that does nothing for two seconds: messages flow on, newcomers wait and are served.
+"""While the control plane is blocked for two seconds, messages keep flowing and new clients wait.
 
-Only the thread that runs Python is stopped. What a server does without it is what its engine does alone.
+Only the Python thread is stopped, so these tests show what the engine does on its own.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from pathlib import Path
 import trio
 
 from bench.paused_thread import cpu_ticks, paused_thread
-from tests.faults.neighbour import neighbour
-from tests.kit.rawclient import RawClient, open_connection, raw_client
+from tests.faults.canary import run_canary
+from tests.kit.raw_client import RawClient, open_connection, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
 BLOCK_S = 2.0
-PRIVATE = "authorization { user: u, password: p, timeout: 10 }"
+AUTH_CONFIG = "authorization { user: u, password: p, timeout: 10 }"
 LOGIN = {"user": "u", "pass": "p"}
 RESET = struct.pack("ii", 1, 0)
 DELAY_MAX_S = 0.5
-"""Far less than the block, far more than a busy machine adds."""
+"""Well below `BLOCK_S`, and well above the scheduling delay of a busy machine."""
 
 
 def router_pid(server: Server) -> int:
-    """The process that serves clients. Its first thread, which runs Python, has the same number."""
+    """Return the router's PID, which is also the ID of its Python thread."""
     names = {pid: Path(f"/proc/{pid}/comm").read_text().strip() for pid in server.descendants()}
     (router,) = [pid for pid, name in names.items() if name == "nf-router"]
     return router
@@ -35,65 +35,65 @@ def router_pid(server: Server) -> int:
 
 @asynccontextmanager
 async def blocked_control_plane(server: Server) -> AsyncIterator[trio.Event]:
-    """The control plane stands still for the whole block and two seconds at least; the event tells that they are over."""
-    over = trio.Event()
+    """Stop the control plane during the block, for at least `BLOCK_S`. The event is set once that time has elapsed."""
+    elapsed = trio.Event()
 
-    async def tell() -> None:
+    async def set_elapsed() -> None:
         await trio.sleep_until(started + BLOCK_S)
-        over.set()
+        elapsed.set()
 
     with paused_thread(router_pid(server)):
         started = trio.current_time()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(tell)
-            yield over
+            nursery.start_soon(set_elapsed)
+            yield elapsed
 
 
-async def test_messages_flow_while_the_control_plane_is_blocked() -> None:
-    async with running_server(ServerKind.OURS, config=PRIVATE) as server, neighbour(server, **LOGIN) as pair:
-        async with blocked_control_plane(server) as over:
-            before, pair.slowest_s = pair.answered, 0.0
-            await over.wait()
-        assert pair.answered - before > 100
+async def test_messages_flow_while_blocked() -> None:
+    async with running_server(ServerKind.NATSFLEET, config=AUTH_CONFIG) as server, run_canary(server, **LOGIN) as pair:
+        async with blocked_control_plane(server) as elapsed:
+            before, pair.slowest_s = pair.round_trips, 0.0
+            await elapsed.wait()
+        assert pair.round_trips - before > 100
         assert pair.slowest_s < DELAY_MAX_S
 
 
-async def test_who_needs_no_decision_is_served_while_the_control_plane_is_blocked() -> None:
-    async with running_server(ServerKind.OURS) as server, blocked_control_plane(server) as over:
+async def test_client_without_auth_connects_while_blocked() -> None:
+    async with running_server(ServerKind.NATSFLEET) as server, blocked_control_plane(server) as elapsed:
         async with raw_client(server) as client:
             await client.connect()
             await client.send(b"SUB a 1\r\nPUB a 2\r\nhi\r\n")
             await client.expect(b"MSG a 1 2\r\nhi\r\n")
-        assert not over.is_set()
+        assert not elapsed.is_set()
 
 
-async def test_who_connects_meanwhile_is_served_afterwards() -> None:
-    async with running_server(ServerKind.OURS, config=PRIVATE) as server:
-        newcomers: list[RawClient] = []
-        async with blocked_control_plane(server) as over:
+async def test_authentication_completes_after_unblocking() -> None:
+    async with running_server(ServerKind.NATSFLEET, config=AUTH_CONFIG) as server:
+        new_clients: list[RawClient] = []
+        async with blocked_control_plane(server) as elapsed:
             for _ in range(100):
                 client = RawClient(await open_connection(server))
-                await client.read_greeting()  # the engine greets by itself
+                await client.read_initial_info()  # the engine sends INFO on its own
                 await client.send_connect(verbose=False, **LOGIN)
                 await client.send(b"SUB a 1\r\nPING\r\n")
-                newcomers.append(client)
-            await over.wait()
-        for client in newcomers:
+                new_clients.append(client)
+            await elapsed.wait()
+        for client in new_clients:
             await client.expect(b"PONG\r\n")
-        await newcomers[0].send(b"PUB a 2\r\nhi\r\n")
-        for client in newcomers:
+        await new_clients[0].send(b"PUB a 2\r\nhi\r\n")
+        for client in new_clients:
             await client.expect(b"MSG a 1 2\r\nhi\r\n")
             await client.aclose()
 
 
-async def test_connections_that_break_meanwhile_cost_no_processor_time() -> None:
-    """A reset connection with input that nobody may look at yet reports its end all the time."""
-    async with running_server(ServerKind.OURS, config=PRIVATE) as server:
+async def test_reset_connections_do_not_spin_while_blocked() -> None:
+    """A reset socket is always ready, so polling it while its input awaits authentication would be a busy loop."""
+    async with running_server(ServerKind.NATSFLEET, config=AUTH_CONFIG) as server:
         pid = router_pid(server)
-        async with blocked_control_plane(server) as over:
+        async with blocked_control_plane(server) as elapsed:
             for _ in range(20):
                 client = RawClient(await open_connection(server))
-                await client.read_greeting()
+                await client.read_initial_info()
                 await client.send_connect(verbose=False, **LOGIN)
                 await client.send(b"PUB a 100000\r\n" + b"x" * 50_000)
                 stream = client.stream
@@ -101,8 +101,8 @@ async def test_connections_that_break_meanwhile_cost_no_processor_time() -> None
                 stream.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_LINGER, RESET)
                 await stream.aclose()
             before = cpu_ticks(pid)
-            await over.wait()
+            await elapsed.wait()
             used_s = (cpu_ticks(pid) - before) / os.sysconf("SC_CLK_TCK")
-        assert used_s < BLOCK_S / 4, f"{used_s:.2f} s of processor time were used for nothing"
+        assert used_s < BLOCK_S / 4, f"{used_s:.2f} s of CPU time used while idle"
         async with raw_client(server) as client:
             await client.connect(**LOGIN)

@@ -1,11 +1,11 @@
-"""J8: wall clocks that differ, jump or stand still."""
+"""J8: wall clocks that are skewed, jump or freeze."""
 
 import time
 from datetime import datetime
 
 import trio
 
-from tests.durability.operated import RECOVERY_S, Operated, try_publish
+from tests.durability.operated import RECOVERY_S, OperatedCluster, try_publish
 from tests.faults.lengths import cycles
 from tests.kit.eventually import eventually
 
@@ -26,34 +26,37 @@ int clock_gettime(clockid_t id, struct timespec *now) {
 """
 
 
-async def test_j8_wrong_clocks_lose_nothing_and_do_not_stick(fleet):
+async def test_j8_clock_skew_causes_no_loss_or_lasting_offset(fleet):
     link, shim = fleet.folder / "clock", fleet.folder / "clock.so"
     await trio.run_process(["cc", "-shared", "-fPIC", f'-DLINK="{link}"', "-xc", "-", "-o", shim], stdin=SHIM.encode())
-    cluster = Operated(fleet, options={"n1": {"more_environment": {"LD_PRELOAD": str(shim)}}}).start()
+    cluster = OperatedCluster(fleet, options={"n1": {"more_environment": {"LD_PRELOAD": str(shim)}}}).start()
     await cluster.seed(num_replicas=3, max_age=3 * 3600 * 10**9)
-    async with cluster.asker("n3") as js:
+    async with cluster.client("n3") as js:
 
-        async def leads(name):
+        async def make_leader(name):
             if (await js.try_api("STREAM.INFO.ORDERS")).get("cluster", {}).get("leader") == name:
                 return True
             await js.try_api("STREAM.LEADER.STEPDOWN.ORDERS", placement={"preferred": name})
             return False
 
-        async def offset_under(name):
-            """Stores and consumes one message; returns how far its timestamp is from the true time."""
-            await eventually(lambda: leads(name), within_s=RECOVERY_S)
+        async def measure_offset(name):
+            """Store and consume one message with `name` as leader.
+
+            Return the offset of its timestamp from the true time.
+            """
+            await eventually(lambda: make_leader(name), within_s=RECOVERY_S)
             seq = (await js.state("ORDERS"))["messages"] + 1
             for _ in range(2):
                 assert (await eventually(lambda: try_publish(js, "ORDERS.new", str(seq))))["seq"] == seq
             await js.pull("ORDERS", "worker")
-            message = await js.received()
+            message = await js.next_delivery()
             assert message.payload == b"%d" % seq
             await js.ack(message)
             return datetime.fromisoformat((await js.state("ORDERS"))["last_ts"]).timestamp() - time.time()
 
-        await js.consumer("ORDERS", "worker", deliver_policy="new")
+        await js.create_consumer("ORDERS", "worker", deliver_policy="new")
         for offset, is_frozen in [(3600, False), (-3600, False), (-1800, True)] * cycles(1):
             link.unlink(missing_ok=True)
             link.symlink_to(f"={int(time.time()) + offset}" if is_frozen else str(offset))
-            assert abs(await offset_under("n1") - offset) < 60
-            assert abs(await offset_under("n2")) < 60
+            assert abs(await measure_offset("n1") - offset) < 60
+            assert abs(await measure_offset("n2")) < 60

@@ -4,9 +4,9 @@ import pytest
 import trio
 
 from tests.faults.lengths import is_long_run
-from tests.kit.cable import Damage, cable_to
-from tests.kit.eventually import eventually, holds
-from tests.kit.jetstream import asker_at
+from tests.kit.eventually import consistently, eventually
+from tests.kit.fault_proxy import BlockedDirection, fault_proxy_to
+from tests.kit.jetstream import jetstream_client
 from tests.kit.ports import free_ports
 from tests.topology.layouts import ACCOUNTS, remotes, start_hub
 
@@ -31,16 +31,16 @@ async def test_sourced_messages_arrive_once_and_in_order(fleet, run):
     """In even runs the connection times out and its bytes are lost. In odd runs it survives and they arrive late."""
     (port,) = free_ports(1)
     times_out = run % 2 == 0
-    async with cable_to(port) as cable:
+    async with fault_proxy_to(port) as cable:
         listener = f'leafnodes {{ listen: "127.0.0.1:{port}", advertise: "127.0.0.1:{cable.port}" }}'
         start_hub(fleet, {"n1": listener, "n2": "", "n3": ""})
         link = remotes(f"127.0.0.1:{cable.port}") + FAST_PINGS * times_out
         fleet.start("edge", ACCOUNTS + fleet.jetstream("edge", "domain: edge") + link)
-        async with asker_at(fleet["n2"], "app") as hub:
+        async with jetstream_client(fleet["n2"], "app") as hub:
             source = {"name": "LOCAL", "external": {"api": "$JS.edge.API"}}
-            await hub.until_created("ALL", num_replicas=3, sources=[source])
+            await hub.create_stream_when_ready("ALL", num_replicas=3, sources=[source])
             sent = []
-            async with asker_at(fleet["edge"], "app") as edge:
+            async with jetstream_client(fleet["edge"], "app") as edge:
 
                 async def publish():
                     for _ in range(10):
@@ -48,23 +48,23 @@ async def test_sourced_messages_arrive_once_and_in_order(fleet, run):
                         assert (await edge.publish("LOCAL.a", sent[-1]))["seq"] == len(sent)
                     return True
 
-                async def is_copying():
+                async def is_sourcing():
                     return await publish() and (await hub.state("ALL"))["messages"]
 
-                await edge.stream("LOCAL")
-                await eventually(is_copying, within_s=30)
-                cable.damage(Damage.BOTH)
+                await edge.create_stream("LOCAL")
+                await eventually(is_sourcing, within_s=30)
+                cable.block(BlockedDirection.BOTH)
                 before_cut = len(sent)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(move_leader, hub)
-                    await holds(publish, for_s=OUTAGE_S)
+                    await consistently(publish, for_s=OUTAGE_S)
                 assert (await hub.state("ALL"))["messages"] <= before_cut
-                cable.mend(forget=times_out)
-                mended = trio.current_time()
-                await holds(publish, for_s=1)
-            await hub.until_stored("ALL", len(sent), within_s=90)
-            print(f"{len(sent)} messages, complete {trio.current_time() - mended:.1f} s after the outage")
-            await hub.consumer("ALL", "C", ack_policy="none")
+                cable.unblock(blackhole_existing=times_out)
+                healed_at = trio.current_time()
+                await consistently(publish, for_s=1)
+            await hub.wait_for_messages("ALL", len(sent), within_s=90)
+            print(f"{len(sent)} messages, complete {trio.current_time() - healed_at:.1f} s after the outage")
+            await hub.create_consumer("ALL", "C", ack_policy="none")
             await hub.pull("ALL", "C", {"batch": len(sent)})
-            assert [(await hub.received()).payload for _ in sent] == sent
+            assert [(await hub.next_delivery()).payload for _ in sent] == sent
             assert (await hub.state("ALL"))["last_seq"] == len(sent)

@@ -1,4 +1,4 @@
-"""A publisher that is faster than the disk is slowed down: memory stays bounded and other clients are served."""
+"""A publisher that outpaces the disk is throttled: memory stays bounded and other clients are still served."""
 
 import filecmp
 import random
@@ -11,7 +11,7 @@ import trio
 
 from tests.faults.lengths import is_long_run
 from tests.kit.eventually import eventually
-from tests.kit.stream_clusters import stream_cluster
+from tests.kit.jetstream_clusters import jetstream_cluster
 from tests.kit.tools import Tool
 
 OBJECT_MIB = 2048 if is_long_run() else 200
@@ -29,17 +29,17 @@ def folder(tmp_path):
 
 
 @pytest.mark.parametrize("replicas", [1, 3])
-async def test_a_large_object_is_put_and_read_back(folder, replicas):
-    original, copy, dice = folder / "original", folder / "copy", random.Random(1)
+async def test_large_object_round_trip(folder, replicas):
+    original, copy, rng = folder / "original", folder / "copy", random.Random(1)
     with original.open("wb") as file:
-        file.writelines(dice.randbytes(1 << 20) for _ in range(OBJECT_MIB))
-    async with stream_cluster(folder) as cluster, cluster.asker("n1") as other:
-        await other.until_created("OTHER", num_replicas=3)
+        file.writelines(rng.randbytes(1 << 20) for _ in range(OBJECT_MIB))
+    async with jetstream_cluster(folder) as cluster, cluster.client("n1") as other:
+        await other.create_stream_when_ready("OTHER", num_replicas=3)
         waits, done = [], trio.Event()
 
-        async def nats_object(*words):
+        async def nats_object(*args):
             url = f"nats://127.0.0.1:{cluster.servers['n1'].client_port}"
-            await Tool("nats", home=folder).run("-s", url, "object", *words, within_s=600)
+            await Tool("nats", home=folder).run("-s", url, "object", *args, within_s=600)
 
         async def transfer():
             await nats_object("add", "FILES", f"--replicas={replicas}")

@@ -1,6 +1,6 @@
-"""J7: whatever is done to the members of a stream, parted and killed in between, no acknowledged message is lost.
+"""J7: membership changes mixed with partitions and kills lose no acknowledged message.
 
-`FAULT_CYCLES=200` for 200 random steps.
+Set `FAULT_CYCLES=200` for 200 random steps.
 """
 
 from __future__ import annotations
@@ -11,77 +11,88 @@ from pathlib import Path
 import trio
 
 from tests.faults.lengths import cycles
-from tests.faults.striking import all_run, kill_keeper
-from tests.faults.test_stream_faults import Publisher, check, stored
+from tests.faults.role_faults import kill_jetstream_role, wait_for_jetstream_roles
+from tests.faults.test_stream_faults import Publisher, check_no_loss, read_stored
 from tests.kit.eventually import eventually
-from tests.kit.jetstream import Asker
-from tests.kit.stream_clusters import AGREE_S, StreamCluster, parted_cluster
+from tests.kit.jetstream import JetStreamClient
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, JetStreamCluster, partitionable_cluster
 
-FEW = 12
-MORE = 100
-"""Acknowledgements between two steps."""
-PATIENCE_S = 3.0
-"""After so long without any the nodes hear each other again: whoever has the only replica may be out of reach."""
+MIN_CYCLES = 12
+ACKS_BETWEEN_STEPS = 100
+TIMEOUT_S = 3.0
+"""Partitions are healed after this long without progress, since the only replica may be unreachable."""
 CONFIG = {"name": "KEPT", "subjects": ["KEPT.>"]}
-STEPS = ("scale", "scale", "replace", "replace", "replace", "hand over", "kill", "kill", "part", "part", "mend")
+STEPS = (
+    "scale",
+    "scale",
+    "replace",
+    "replace",
+    "replace",
+    "step down",
+    "kill",
+    "kill",
+    "partition",
+    "partition",
+    "heal",
+)
 
 
-async def disturb(cluster: StreamCluster, js: Asker, dice: random.Random) -> str:
-    """Does one thing to the stream or its nodes; requests may be refused, as long as something else is under way."""
+async def run_random_step(cluster: JetStreamCluster, js: JetStreamClient, rng: random.Random) -> str:
+    """Apply one random operation or fault. A request may be rejected while another change is in progress."""
     assert cluster.networks is not None
-    step, node = dice.choice(STEPS), dice.choice(cluster.names)
+    step, node = rng.choice(STEPS), rng.choice(cluster.names)
     match step:
         case "scale":
-            await js.answer("STREAM.UPDATE.KEPT", **CONFIG, num_replicas=dice.choice((1, 3, 3)))
+            await js.api_unchecked("STREAM.UPDATE.KEPT", **CONFIG, num_replicas=rng.choice((1, 3, 3)))
         case "replace":
-            await js.answer("STREAM.PEER.REMOVE.KEPT", peer=node)
-        case "hand over":
-            await js.answer("STREAM.LEADER.STEPDOWN.KEPT")
+            await js.api_unchecked("STREAM.PEER.REMOVE.KEPT", peer=node)
+        case "step down":
+            await js.api_unchecked("STREAM.LEADER.STEPDOWN.KEPT")
         case "kill":
-            await kill_keeper(cluster, node)
-        case "part":
-            cluster.networks.part(node, dice.sample(cluster.names, 2))
-        case "mend":
-            cluster.networks.mend()
+            await kill_jetstream_role(cluster, node)
+        case "partition":
+            cluster.networks.partition(node, rng.sample(cluster.names, 2))
+        case "heal":
+            cluster.networks.heal()
     return step
 
 
-async def more_acknowledged(cluster: StreamCluster, publisher: Publisher, *, after: str) -> None:
-    """Waits until publishing goes on."""
+async def wait_for_acks(cluster: JetStreamCluster, publisher: Publisher, *, after: str) -> None:
+    """Wait until publishing makes progress, healing partitions if necessary."""
     assert cluster.networks is not None
-    wanted = len(publisher.acked) + MORE
-    with trio.move_on_after(PATIENCE_S):
-        await eventually(lambda: len(publisher.acked) > wanted)
+    target = len(publisher.acked) + ACKS_BETWEEN_STEPS
+    with trio.move_on_after(TIMEOUT_S):
+        await eventually(lambda: len(publisher.acked) > target)
         return
-    cluster.networks.mend()
-    await eventually(lambda: len(publisher.acked) > wanted, within_s=60, what=f"acknowledgements after {after}")
+    cluster.networks.heal()
+    await eventually(lambda: len(publisher.acked) > target, within_s=60, what=f"acknowledgements after {after}")
 
 
-async def test_j7_members_change_while_nodes_are_parted_and_killed_without_loss(tmp_path: Path) -> None:
-    dice = random.Random(7)
-    async with parted_cluster(tmp_path, count=5) as cluster:
+async def test_j7_no_loss_during_membership_changes_and_faults(tmp_path: Path) -> None:
+    rng = random.Random(7)
+    async with partitionable_cluster(tmp_path, count=5) as cluster:
         assert cluster.networks is not None
-        async with cluster.asker("n1") as js:
-            await js.stream("KEPT", num_replicas=3)
+        async with cluster.client("n1") as js:
+            await js.create_stream("KEPT", num_replicas=3)
         publisher = Publisher(cluster.servers["n1"])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(publisher.run)
-            for number in range(cycles(FEW)):
-                async with cluster.asker("n1") as js:
-                    with trio.move_on_after(PATIENCE_S):
-                        step = await disturb(cluster, js, dice)
-                await more_acknowledged(cluster, publisher, after=f"step {number}, {step}")
+            for number in range(cycles(MIN_CYCLES)):
+                async with cluster.client("n1") as js:
+                    with trio.move_on_after(TIMEOUT_S):
+                        step = await run_random_step(cluster, js, rng)
+                await wait_for_acks(cluster, publisher, after=f"step {number}, {step}")
             nursery.cancel_scope.cancel()
-        cluster.networks.mend()
-        await all_run(cluster)
-        async with cluster.asker("n1") as js:
+        cluster.networks.heal()
+        await wait_for_jetstream_roles(cluster)
+        async with cluster.client("n1") as js:
 
             async def is_settled() -> bool:
                 info = await js.try_api("STREAM.INFO.KEPT")
                 return bool(info) and "desired" not in info["cluster"]
 
-            await eventually(is_settled, within_s=AGREE_S, what="the last move to be over")
+            await eventually(is_settled, within_s=CONVERGE_TIMEOUT_S, what="the last move to complete")
         for node in cluster.names:
-            found = await stored(cluster.servers[node])
-            check(found, publisher.acked)
-            assert max(found) < publisher.attempted, "a message is there that nobody sent"
+            values = await read_stored(cluster.servers[node])
+            check_no_loss(values, publisher.acked)
+            assert max(values) < publisher.attempted, "the stream holds a message that was never sent"

@@ -1,6 +1,6 @@
-"""J2: power that fails takes what was not synced, on all nodes at once or one after another; nothing acknowledged was that.
+"""J2: a power failure, on all nodes or one at a time, discards unsynced writes but no acknowledged message.
 
-`FAULT_CYCLES=20` for twenty failures; with `-s` the figures are shown.
+Set `FAULT_CYCLES=20` for twenty failures, and pass `-s` to see the counts.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.faults.campaign.publishers import goes_on, publishing
-from tests.faults.campaign.reading import check_everywhere
-from tests.faults.campaign.strikes import MORE
+from tests.faults.campaign.node_faults import ACKS_BETWEEN_FAULTS
+from tests.faults.campaign.publishers import run_publishers, wait_for_acks
 from tests.faults.campaign.variants import variants
+from tests.faults.campaign.verification import verify_all_nodes
 from tests.faults.lengths import cycles
-from tests.kit.power_losses import Power
-from tests.kit.stream_clusters import stream_cluster
+from tests.kit.jetstream_clusters import jetstream_cluster
+from tests.kit.power_loss import PowerLossSimulator
 
 WRITER = """
 import os, sys
@@ -41,28 +41,28 @@ os.replace(os.path.join(sys.argv[1], "next"), os.path.join(sys.argv[1], "old"))
 """
 
 
-def test_j2_power_that_fails_takes_what_a_program_has_not_synced(tmp_path: Path) -> None:
-    power = Power(folder := tmp_path / "disk")
+def test_j2_power_failure_discards_unsynced_writes(tmp_path: Path) -> None:
+    power = PowerLossSimulator(folder := tmp_path / "disk")
     folder.mkdir()
     subprocess.run([sys.executable, "-c", WRITER, str(folder)], env=os.environ | power.environment(), check=True)
-    assert power.fail() > 0
+    assert power.cut_power() > 0
     assert {path.name: path.read_text() for path in folder.iterdir()} == {"kept": "synced", "old": "old"}
 
 
 @pytest.mark.parametrize("replicas", variants(5, 3))
-async def test_j2_what_was_acknowledged_outlives_the_power(replicas: int, tmp_path: Path) -> None:
-    dice, undone = random.Random(replicas), 0
-    async with stream_cluster(tmp_path, count=5, power_may_fail=True) as cluster:
-        async with cluster.asker("n1") as js:
-            await js.stream("KEPT", num_replicas=replicas, allow_direct=True)
-        async with publishing(cluster) as ledger:
-            await goes_on(ledger, by=MORE, after="the start")
+async def test_j2_acked_messages_survive_power_failure(replicas: int, tmp_path: Path) -> None:
+    rng, undone = random.Random(replicas), 0
+    async with jetstream_cluster(tmp_path, count=5, power_may_fail=True) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream("KEPT", num_replicas=replicas, allow_direct=True)
+        async with run_publishers(cluster) as ledger:
+            await wait_for_acks(ledger, count=ACKS_BETWEEN_FAULTS, after="the start")
             for number in range(cycles(1)):
-                # All nodes at once, or one after another before the last one is back.
+                # Fail all nodes at once, or each in turn before the previous one has recovered.
                 for names in [cluster.names] if number % 2 == 0 else [[name] for name in cluster.names]:
                     await cluster.kill(*names)
-                    undone += sum(cluster.power[name].fail() for name in names)
-                    await cluster.start(*dice.sample(names, len(names)))
-                await goes_on(ledger, by=MORE, after=f"power failure {number}")
-        print(f"{undone} writes undone\n{await check_everywhere(cluster, ledger, replicas=replicas)}")
-        assert undone > 0, "everything was synced: nothing was tried"
+                    undone += sum(cluster.power[name].cut_power() for name in names)
+                    await cluster.start(*rng.sample(names, len(names)))
+                await wait_for_acks(ledger, count=ACKS_BETWEEN_FAULTS, after=f"power failure {number}")
+        print(f"{undone} writes undone\n{await verify_all_nodes(cluster, ledger, replicas=replicas)}")
+        assert undone > 0, "no unsynced write was discarded, so the test proved nothing"

@@ -1,4 +1,4 @@
-"""With replicas, what was acknowledged outlives whoever led the stream, under load and again and again."""
+"""A replicated stream keeps its acknowledged messages when its leader is killed repeatedly under load."""
 
 from __future__ import annotations
 
@@ -8,33 +8,32 @@ from pathlib import Path
 
 import trio
 
-from tests.faults.test_stream_faults import Publisher, check, role_pid, stored
+from tests.faults.test_stream_faults import Publisher, check_no_loss, read_stored, role_pid
 from tests.kit.eventually import eventually
-from tests.kit.stream_clusters import AGREE_S, stream_cluster
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 
-ENOUGH = 1_000
-STRIKES = 3
+ACKS_BETWEEN_KILLS = 1_000
+KILLS = 3
 
 
-async def test_killed_leaders_lose_nothing(tmp_path: Path) -> None:
-    """JetStream checklist 231."""
-    async with stream_cluster(tmp_path) as cluster:
-        async with cluster.asker("n1") as js:
-            await js.stream("KEPT", num_replicas=3)
+async def test_no_loss_when_leaders_are_killed(tmp_path: Path) -> None:
+    async with jetstream_cluster(tmp_path) as cluster:
+        async with cluster.client("n1") as js:
+            await js.create_stream("KEPT", num_replicas=3)
         publisher = Publisher(cluster.servers["n1"])
         async with trio.open_nursery() as nursery:
             nursery.start_soon(publisher.run)
-            for _ in range(STRIKES):
-                wanted = len(publisher.acked) + ENOUGH
+            for _ in range(KILLS):
+                target = len(publisher.acked) + ACKS_BETWEEN_KILLS
                 await eventually(
-                    lambda wanted=wanted: len(publisher.acked) > wanted, within_s=60, what="acknowledgements"
+                    lambda target=target: len(publisher.acked) > target, within_s=60, what="acknowledgements"
                 )
-                leader = await cluster.another_leader("KEPT", asked="n1", than=())
+                leader = await cluster.wait_for_new_leader("KEPT", via="n1", excluding=())
                 victim = role_pid(cluster.servers[leader])
                 os.kill(victim, signal.SIGKILL)
-            wanted = len(publisher.acked) + ENOUGH
-            await eventually(lambda: len(publisher.acked) > wanted, within_s=60, what="acknowledgements afterwards")
+            target = len(publisher.acked) + ACKS_BETWEEN_KILLS
+            await eventually(lambda: len(publisher.acked) > target, within_s=60, what="acknowledgements afterwards")
             nursery.cancel_scope.cancel()
-        await cluster.caught_up("KEPT", asked="n1")
-        with trio.fail_after(AGREE_S):
-            check(await stored(cluster.servers["n1"]), publisher.acked)
+        await cluster.wait_caught_up("KEPT", via="n1")
+        with trio.fail_after(CONVERGE_TIMEOUT_S):
+            check_no_loss(await read_stored(cluster.servers["n1"]), publisher.acked)

@@ -1,6 +1,6 @@
-"""J17: clusters in simulation, each from its own seed: Raft, logs and streams in Rust, what nodes decide together in Python.
+"""J17: seeded cluster simulations of Raft, the WAL and streams (Rust) and of the meta layer (Python).
 
-Always the same few seeds; with `FAULT_CYCLES=N` N new ones of each. A failure names the command that repeats it.
+A few fixed seeds run by default; `FAULT_CYCLES=N` runs N random ones. A failure prints the command that reproduces it.
 """
 
 from __future__ import annotations
@@ -11,29 +11,29 @@ import subprocess
 
 from tests.faults.lengths import cycles
 from tests.kit.servers import REPOSITORY
-from tests.property.meta.seeds import hold
+from tests.property.meta.seeds import run_seeds
 
 PROGRAM = "natsfleet-sim-groups"
-FEW_GROUPS = 20
-FEW_NODES = 3
+MIN_RAFT_RUNS = 20
+MIN_META_RUNS = 3
 
 
 def first_seed() -> int:
-    """Where the seeds begin."""
+    """Return the first seed: random with `FAULT_CYCLES`, otherwise 1."""
     return secrets.randbits(32) if "FAULT_CYCLES" in os.environ else 1
 
 
-def test_j17_groups_logs_and_streams_keep_their_promises_for_every_seed() -> None:
+def test_j17_raft_wal_and_stream_invariants_hold() -> None:
     profile = "release" if "FAULT_CYCLES" in os.environ else "dev"
     build = ["cargo", "build", "--locked", "--quiet", "--manifest-path", "engine/Cargo.toml"]
-    # The same packages as for the engine's own tests: what they have built fits then.
+    # Select the same packages as the engine's tests, to reuse their build artifacts.
     subprocess.run([*build, "--workspace", "--bin", PROGRAM, "--profile", profile], cwd=REPOSITORY, check=True)
     program = REPOSITORY / "engine" / "target" / ("release" if profile == "release" else "debug") / PROGRAM
-    command = [program, "--seed", str(first_seed()), "--runs", str(cycles(FEW_GROUPS))]
-    ended = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True)
-    assert ended.returncode == 0, ended.stderr + ended.stdout
+    command = [program, "--seed", str(first_seed()), "--runs", str(cycles(MIN_RAFT_RUNS))]
+    result = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True)
+    assert result.returncode == 0, result.stderr + result.stdout
 
 
-def test_j17_nodes_agree_on_their_streams_for_every_seed() -> None:
+def test_j17_nodes_agree_on_meta_state() -> None:
     first = first_seed()
-    hold(range(first, first + cycles(FEW_NODES)))
+    run_seeds(range(first, first + cycles(MIN_META_RUNS)))

@@ -1,4 +1,4 @@
-"""Whoever was told that a message is stored finds it again, whichever process is killed meanwhile."""
+"""Acknowledged messages survive a kill of the JetStream role or of the whole node."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from pathlib import Path
 import trio
 
 from tests.kit.eventually import eventually
-from tests.kit.jetstream import Asker
-from tests.kit.rawclient import RawClient, raw_client
+from tests.kit.jetstream import JetStreamClient
+from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
-AT_ONCE = 10_000
+PULL_BATCH = 10_000
 BATCH = 50
-ENOUGH = 2_000
+ACKS_BETWEEN_KILLS = 2_000
 ROLE = "nf-jetstream"
 
 
 def config(folder: Path) -> str:
-    """A node that keeps streams in a folder that outlives it."""
+    """Return the configuration of a node with a persistent store directory."""
     return f'jetstream {{ store_dir: "{folder}" }}\nserver_name: n1\n'
 
 
 def role_pid(server: Server) -> int:
-    """The process that keeps the streams; 0 when there is none."""
+    """Return the PID of the JetStream role, or 0 if it is not running."""
     for pid in server.descendants():
         try:
             if Path(f"/proc/{pid}/comm").read_text().strip() == ROLE:
@@ -37,7 +37,7 @@ def role_pid(server: Server) -> int:
 
 
 class Publisher:
-    """Publishes numbers, many at a time, and notes which of them were acknowledged."""
+    """Publishes consecutive numbers in batches and records which were acknowledged."""
 
     def __init__(self, server: Server) -> None:
         self._server = server
@@ -46,11 +46,11 @@ class Publisher:
 
     @property
     def attempted(self) -> int:
-        """Numbers below this one were sent, perhaps in vain."""
+        """All numbers below this one were sent, but not necessarily stored."""
         return self._next
 
     async def run(self) -> None:
-        """Publishes for ever; a connection that is lost is made again."""
+        """Publish until cancelled, reconnecting as needed."""
         while True:
             try:
                 async with raw_client(self._server) as client:
@@ -73,85 +73,88 @@ class Publisher:
                     self.acked.add(int(message.subject.rpartition(".")[2]))
 
 
-async def stored(server: Server) -> list[int]:
-    """Every number that the stream holds, read one after another."""
+async def read_stored(server: Server) -> list[int]:
+    """Return all numbers in the stream, in order."""
     async with raw_client(server) as client:
-        js = await Asker(await client.connect(headers=True, no_responders=True)).open()
-        await eventually(js.is_served, what="the JetStream API")
+        js = await JetStreamClient(await client.connect(headers=True, no_responders=True)).open()
+        await eventually(js.is_available, what="the JetStream API")
         count = (await js.state("KEPT"))["messages"]
-        # It outlives pauses between two batches.
+        # The consumer must survive pauses between batches.
         consumer = {"name": "READER", "ack_policy": "none", "inactive_threshold": 60_000_000_000}
         await js.api("CONSUMER.CREATE.KEPT.READER", stream_name="KEPT", config=consumer)
-        found: list[int] = []
-        while len(found) < count:
-            # Who asks for a million at once is cut off: it cannot read as fast as it gets them.
-            wanted = min(count - len(found), AT_ONCE)
-            await js.pull("KEPT", "READER", str(wanted))
-            found += [int((await js.received()).payload) for _ in range(wanted)]
+        values: list[int] = []
+        while len(values) < count:
+            # Pull in batches: one huge pull would disconnect this client as a slow consumer.
+            batch = min(count - len(values), PULL_BATCH)
+            await js.pull("KEPT", "READER", str(batch))
+            values += [int((await js.next_delivery()).payload) for _ in range(batch)]
         await js.api("CONSUMER.DELETE.KEPT.READER")
-        return found
+        return values
 
 
 async def make_stream(server: Server) -> None:
     async with raw_client(server) as client:
-        js = await Asker(await client.connect(headers=True, no_responders=True)).open()
-        await js.stream("KEPT")
+        js = await JetStreamClient(await client.connect(headers=True, no_responders=True)).open()
+        await js.create_stream("KEPT")
 
 
-def check(found: list[int], acked: set[int]) -> None:
-    """Nothing is lost, nothing is there twice."""
-    assert not acked - set(found), f"lost {len(acked - set(found))} of {len(acked)} acknowledged messages"
-    assert len(found) == len(set(found))
+def check_no_loss(values: list[int], acked: set[int]) -> None:
+    """Assert that no acknowledged message is missing and that none is duplicated."""
+    assert not acked - set(values), f"lost {len(acked - set(values))} of {len(acked)} acknowledged messages"
+    assert len(values) == len(set(values))
 
 
-async def test_a_killed_role_loses_nothing(tmp_path: Path) -> None:
-    async with running_server(ServerKind.OURS, config=config(tmp_path)) as server:
+async def test_no_loss_when_role_is_killed(tmp_path: Path) -> None:
+    async with running_server(ServerKind.NATSFLEET, config=config(tmp_path)) as server:
         await make_stream(server)
         publisher = Publisher(server)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(publisher.run)
-            for strike in (1, 2):
-                wanted = strike * ENOUGH
+            for cycle in (1, 2):
+                target = cycle * ACKS_BETWEEN_KILLS
                 await eventually(
-                    lambda wanted=wanted: len(publisher.acked) > wanted, within_s=60, what="acknowledgements"
+                    lambda target=target: len(publisher.acked) > target, within_s=60, what="acknowledgements"
                 )
                 victim = role_pid(server)
                 os.kill(victim, signal.SIGKILL)
-                await eventually(lambda victim=victim: role_pid(server) not in (0, victim), what="the role to be back")
-            wanted = len(publisher.acked) + ENOUGH
-            await eventually(lambda: len(publisher.acked) > wanted, within_s=60, what="acknowledgements afterwards")
+                await eventually(lambda victim=victim: role_pid(server) not in (0, victim), what="the role to restart")
+            target = len(publisher.acked) + ACKS_BETWEEN_KILLS
+            await eventually(lambda: len(publisher.acked) > target, within_s=60, what="acknowledgements afterwards")
             nursery.cancel_scope.cancel()
-        check(await stored(server), publisher.acked)
+        check_no_loss(await read_stored(server), publisher.acked)
 
 
-async def test_a_killed_node_loses_nothing(tmp_path: Path) -> None:
-    async with running_server(ServerKind.OURS, config=config(tmp_path)) as server:
+async def test_no_loss_when_node_is_killed(tmp_path: Path) -> None:
+    async with running_server(ServerKind.NATSFLEET, config=config(tmp_path)) as server:
         await make_stream(server)
         publisher = Publisher(server)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(publisher.run)
-            await eventually(lambda: len(publisher.acked) > ENOUGH, within_s=60, what="acknowledgements")
+            await eventually(lambda: len(publisher.acked) > ACKS_BETWEEN_KILLS, within_s=60, what="acknowledgements")
             server.kill()
             nursery.cancel_scope.cancel()
-        async with running_server(ServerKind.OURS, config=config(tmp_path)) as again:
-            check(await stored(again), publisher.acked)
+        async with running_server(ServerKind.NATSFLEET, config=config(tmp_path)) as restarted:
+            check_no_loss(await read_stored(restarted), publisher.acked)
 
 
-async def test_a_restart_keeps_streams_consumers_and_their_places(tmp_path: Path) -> None:
-    async with running_server(ServerKind.OURS, config=config(tmp_path)) as server, raw_client(server) as client:
-        js = await Asker(await client.connect(headers=True, no_responders=True)).open()
-        made = await js.stream("KEPT", max_msgs=100)
+async def test_restart_preserves_streams_and_consumer_state(tmp_path: Path) -> None:
+    async with running_server(ServerKind.NATSFLEET, config=config(tmp_path)) as server, raw_client(server) as client:
+        js = await JetStreamClient(await client.connect(headers=True, no_responders=True)).open()
+        created = await js.create_stream("KEPT", max_msgs=100)
         for number in range(5):
             await js.publish("KEPT.a", str(number).encode())
-        await js.consumer("KEPT", "C")
+        await js.create_consumer("KEPT", "C")
         await js.pull("KEPT", "C", "2")
-        first, _ = await js.received(), await js.received()
+        first, _ = await js.next_delivery(), await js.next_delivery()
         await js.ack(first)
-    async with running_server(ServerKind.OURS, config=config(tmp_path)) as again, raw_client(again) as client:
-        js = await Asker(await client.connect(headers=True, no_responders=True)).open()
+    async with (
+        running_server(ServerKind.NATSFLEET, config=config(tmp_path)) as restarted,
+        raw_client(restarted) as client,
+    ):
+        js = await JetStreamClient(await client.connect(headers=True, no_responders=True)).open()
         info = await js.api("STREAM.INFO.KEPT")
-        assert (info["created"], info["config"]) == (made["created"], made["config"])
+        assert (info["created"], info["config"]) == (created["created"], created["config"])
         assert (info["state"]["messages"], info["state"]["consumer_count"]) == (5, 1)
         consumer = await js.api("CONSUMER.INFO.KEPT.C")
         assert consumer["ack_floor"]["stream_seq"] == 1
-        assert json.loads((await js.ask("KEPT.a", b"6")).payload)["seq"] == 6
+        assert json.loads((await js.request("KEPT.a", b"6")).payload)["seq"] == 6

@@ -1,32 +1,29 @@
-"""A router without threads, sockets and clocks: the real rules and the real desk on an engine driven by hand."""
+"""A router without threads, sockets or clocks: the real configuration and CONNECT handling on a manually driven
+engine.
+"""
 
 from __future__ import annotations
 
 import json
 
-from services.router.admission.desk import Desk
-from services.router.admission.directory import Listener
-from services.router.census import Census
-from services.router.rib.imports import install_imports
-from services.router.rib.permits import PermitBook
-from services.router.rules import compile_rules
+from services.router.accounts.imports import install_imports
+from services.router.accounts.permissions import PermissionCache
+from services.router.auth.directory import ListenerKind
+from services.router.config.compiler import compile_router_config
+from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.counts import ConnectionCounts
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import load_options
-from services.shared.config.overrides import FlagOverrides
-from services.shared.engine.events import (
-    ClientInfoReceived,
-    ConnectionClosed,
-    ConnectReceived,
-    Event,
-)
-from services.shared.engine.handover import Arrival
-from services.shared.engine.manual import ManualForwarding
-from services.shared.engine.rules import Permit, compile_permit
-from services.shared.member.accounts import AccountNumbers
-from services.shared.member.engine_limits import engine_limits
-from services.shared.runtime.role_plan import Identity
+from services.shared.engine.events import ClientInfoReceived, ConnectionClosed, ConnectReceived, Event
+from services.shared.engine.handover import AcceptInfo
+from services.shared.engine.limits import engine_limits
+from services.shared.engine.manual import ManualEngine
+from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.process.role_plan import Identity
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
-from tests.kit.protocol_items import ProtocolItems
+from tests.kit.protocol_splitter import ProtocolSplitter
 
 IDENTITY = Identity(server_id="N" * 56, server_name="manual", xkey="X" * 56)
 MEMORY_BYTES = 1 << 30
@@ -34,7 +31,7 @@ PORT = 4222
 
 
 def is_json(text: bytes) -> bool:
-    """Whether the text is JSON; a client's INFO must be."""
+    """Return whether `text` is valid JSON, as an INFO from a client must be."""
     try:
         json.loads(text)
     except ValueError:
@@ -43,76 +40,80 @@ def is_json(text: bytes) -> bool:
 
 
 class ManualRouter:
-    """Takes connections on, carries bytes both ways and lets the control plane act, all in one thread."""
+    """Accepts connections, moves bytes and runs the control plane synchronously."""
 
-    def __init__(self, config: str, *, piece_bytes: int = 1 << 20) -> None:
+    def __init__(self, config: str, *, chunk_bytes: int = 1 << 20) -> None:
         flags = FlagOverrides(config_file="server.conf")
         options = load_options(flags=flags, environ={}, read_file=lambda _: config.encode()).options
-        rules = compile_rules(
+        rules = compile_router_config(
             options, identity=IDENTITY, ports={"nats": PORT}, synthetic_secret="S" * 56, git_commit=""
         )
         self.log_lines: list[str] = []
         log = Logger(lambda level, text: self.log_lines.append(f"[{level}] {text}"), debug=False, trace=False)
-        self.engine = ManualForwarding(engine_limits(options, memory_bytes=MEMORY_BYTES), seed=1)
-        numbers, census = AccountNumbers(), Census()
+        self.engine = ManualEngine(engine_limits(options, memory_bytes=MEMORY_BYTES), seed=1)
+        numbers, census = AccountNumbers(), ConnectionCounts()
         for name in rules.directory.accounts:
             self.engine.install_account(numbers.number(name), rules.mappings.get(name))
         install_imports(self.engine, numbers, server_name=rules.server_name, before={}, after=rules.imports)
-        permits: PermitBook[Permit] = PermitBook(compile_permit)
-        self.desk = Desk(engine=self.engine, rules=rules, numbers=numbers, permits=permits, census=census, log=log)
-        self.piece_bytes = piece_bytes
+        permissions: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+        self.connect_handler = ConnectHandler(
+            engine=self.engine, config=rules, numbers=numbers, permission_cache=permissions, counts=census, log=log
+        )
+        self.chunk_bytes = chunk_bytes
 
     def connect(self) -> ManualClient:
-        """A new connection through the plain door, with its INFO on the way."""
-        door = self.desk.door(Listener.CLIENT)
+        """Open a plaintext client connection and queue its INFO."""
+        listener = self.connect_handler.engine_listener(ListenerKind.CLIENT)
         cid = self.engine.next_cid()
-        head, rest = door.info
+        head, rest = listener.info
         info = head + str(cid).encode() + b',"client_ip":"127.0.0.1"' + rest
-        arrival = Arrival(door=door.number, ip="127.0.0.1", port=50_000 + cid, nonce=b"", at_ns=1)
-        welcome = door.welcome.as_mapping() | {"cid": cid}
-        self.engine._engine.open(welcome, info, (arrival.door, arrival.ip, arrival.port, arrival.nonce, arrival.at_ns))
+        arrival = AcceptInfo(listener=listener.number, ip="127.0.0.1", port=50_000 + cid, nonce=b"", at_ns=1)
+        welcome = listener.initial_handover.as_mapping() | {"cid": cid}
+        self.engine._engine.open(
+            welcome, info, (arrival.listener, arrival.ip, arrival.port, arrival.nonce, arrival.at_ns)
+        )
         return ManualClient(self, cid)
 
     def feed(self, cid: int, data: bytes) -> None:
-        """Carries bytes of a client in pieces, and lets the control plane act after each."""
-        for start in range(0, len(data), self.piece_bytes):
-            self.engine.feed(cid, data[start : start + self.piece_bytes])
-            self.act()
+        """Feed client input in chunks, processing engine events after each chunk."""
+        for start in range(0, len(data), self.chunk_bytes):
+            self.engine.feed(cid, data[start : start + self.chunk_bytes])
+            self.process_events()
 
-    def act(self) -> None:
-        """The control plane sees to everything that was reported."""
+    def process_events(self) -> None:
+        """Handle all pending engine events."""
         while events := self.engine.events(at_most=100):
             for event in events:
-                self._take(event)
+                self._handle_event(event)
 
-    def _take(self, event: Event) -> None:
+    def _handle_event(self, event: Event) -> None:
         match event:
-            case ConnectReceived(cid, arguments, came_in):
-                self.desk.connect(cid, arguments, came_in)
+            case ConnectReceived(cid, arguments, arrival):
+                self.connect_handler.handle_connect(cid, arguments, arrival)
             case ConnectionClosed(cid):
-                self.desk.forget(cid)
+                self.connect_handler.remove(cid)
             case ClientInfoReceived(cid, text) if not is_json(text):
                 self.engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
 
 
 class ManualClient:
-    """The other end of one connection."""
+    """The client end of a connection to a `ManualRouter`."""
 
     def __init__(self, router: ManualRouter, cid: int) -> None:
         self._router = router
         self._cid = cid
-        self._items = ProtocolItems()
-        self.ended = False
+        self._items = ProtocolSplitter()
+        self.closed = False
 
     def send(self, data: bytes) -> None:
-        """Sends bytes; what follows from them has happened when this returns."""
+        """Send bytes. They are fully processed when this returns."""
         self._router.feed(self._cid, data)
 
     def next_item(self) -> bytes | None:
-        """The next control line or message; b"" at the end of the connection, None when there is nothing now."""
-        if not self.ended:
+        """Return the next control line or message, b"" at EOF, or None if nothing is available."""
+        if not self.closed:
             output = self._router.engine.take_output(self._cid)
             self._items.feed(output.data)
-            self.ended = output.ended
+            self.closed = output.ended
         item = self._items.take()
-        return item if item is not None else b"" if self.ended else None
+        return item if item is not None else b"" if self.closed else None

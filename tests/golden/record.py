@@ -1,9 +1,9 @@
-"""Plays the `>>` lines of dialogues against the real nats-server and writes down what it answers.
+"""Send the `>>` lines of transcripts to nats-server and record its responses.
 
     python -m tests.golden.record [FILE ...]        (default: all of spec/wire)
 
-An expectation that still matches is kept as it is written, so placeholders survive. Review the difference before you
-commit it: from then on both servers are held to it.
+Expectations that still match are left unchanged, which preserves placeholders. Review the diff before committing: both
+servers are tested against the result.
 """
 
 from __future__ import annotations
@@ -15,71 +15,71 @@ from pathlib import Path
 
 import trio
 
-from tests.golden.connections import Connections
+from tests.golden.connections import TranscriptPlayer
 from tests.golden.transcript import (
     CLOSE,
-    Dialogue,
     Step,
-    dialogue_paths,
+    Transcript,
     encode_bytes,
-    format_dialogue,
+    format_transcript,
     match_item,
-    parse_dialogue,
+    parse_transcript,
+    transcript_paths,
 )
 from tests.kit.servers import ServerKind, running_server
 
 
 async def record(path: Path) -> bool:
-    """Rewrites one file; returns whether it changed."""
+    """Re-record one file and return whether it changed."""
     before = path.read_text()
-    dialogue = parse_dialogue(before, name=path.name)
+    transcript = parse_transcript(before, name=path.name)
     async with AsyncExitStack() as stack:
-        server = await stack.enter_async_context(running_server(ServerKind.REAL, config=dialogue.config))
-        after = format_dialogue(await replay(dialogue, Connections(server, stack)))
+        server = await stack.enter_async_context(running_server(ServerKind.NATS_SERVER, config=transcript.config))
+        after = format_transcript(await replay(transcript, TranscriptPlayer(server, stack)))
     path.write_text(after)
     return after != before
 
 
-async def replay(dialogue: Dialogue, connections: Connections) -> list[Step | str]:
-    """The lines of the dialogue with fresh expectations after each thing sent."""
-    written: list[Step | str] = []
-    for position, line in enumerate(dialogue.lines):
+async def replay(transcript: Transcript, connections: TranscriptPlayer) -> list[Step | str]:
+    """Return the transcript's lines with newly recorded expectations after each send."""
+    lines: list[Step | str] = []
+    for position, line in enumerate(transcript.lines):
         if isinstance(line, str):
-            written.append(line)
+            lines.append(line)
         elif line.sends:
-            written.append(line)
+            lines.append(line)
             await connections.client(line.connection)
             await connections.send(line)
-            old = expectations_after(dialogue, position)
+            old = expectations_after(transcript, position)
             for name, item in await connections.drain():
-                written.append(expectation(name, item, old, connections.known))
-    return written
+                lines.append(build_expectation(name, item, old, connections.bindings))
+    return lines
 
 
-def expectations_after(dialogue: Dialogue, position: int) -> list[Step]:
-    """The expectations written below the line at `position`, up to the next thing sent."""
-    found: list[Step] = []
-    for line in dialogue.lines[position + 1 :]:
+def expectations_after(transcript: Transcript, position: int) -> list[Step]:
+    """Return the existing expectations between the line at `position` and the next send."""
+    steps: list[Step] = []
+    for line in transcript.lines[position + 1 :]:
         if isinstance(line, Step):
             if line.sends:
                 break
-            found.append(line)
-    return found
+            steps.append(line)
+    return steps
 
 
-def expectation(name: str, item: bytes, old: list[Step], known: dict[str, bytes]) -> Step:
-    """How an arrived item is written down: as before where that still fits."""
+def build_expectation(name: str, item: bytes, old: list[Step], bindings: dict[str, bytes]) -> Step:
+    """Build the expectation for a received item, reusing an existing one if it still matches."""
     text = CLOSE if not item else "INFO <info>\\r\\n" if item.startswith(b"INFO ") else encode_bytes(item)
     for step in old:
-        if step.connection == name and step.text != CLOSE and item and match_item(step.text, item, known):
+        if step.connection == name and step.text != CLOSE and item and match_item(step.text, item, bindings):
             text = step.text
             break
     return Step(connection=name, sends=False, text=text)
 
 
 def main() -> None:
-    """Records the named files, or all."""
-    paths = [Path(argument) for argument in sys.argv[1:]] or dialogue_paths()
+    """Record the files given on the command line, or all transcripts."""
+    paths = [Path(argument) for argument in sys.argv[1:]] or transcript_paths()
     for path in paths:
         changed = trio.run(partial(record, path))
         print(f"{'changed  ' if changed else 'unchanged'} {path}")

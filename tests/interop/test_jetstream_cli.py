@@ -1,4 +1,4 @@
-"""The `nats` command line tool managing streams, as its documentation walks through it, on both servers."""
+"""Manage streams with the `nats` CLI on both servers, following the NATS documentation."""
 
 from __future__ import annotations
 
@@ -12,17 +12,36 @@ import pytest
 
 from tests.conftest import Dial, StartServer
 from tests.kit.eventually import eventually
-from tests.kit.jetstream import JETSTREAM, Asker
+from tests.kit.jetstream import JETSTREAM, JetStreamClient
 from tests.kit.servers import Server
 from tests.kit.tools import Tool, wait_for_interest
 
 ORDERS = (
-    "--subjects", "ORDERS.*", "--ack", "--max-msgs=-1", "--max-bytes=-1", "--max-age=1y", "--storage", "file",
-    "--retention", "limits", "--max-msg-size=-1", "--discard=old", "--defaults",
-)  # fmt: skip
+    "--subjects",
+    "ORDERS.*",
+    "--ack",
+    "--max-msgs=-1",
+    "--max-bytes=-1",
+    "--max-age=1y",
+    "--storage",
+    "file",
+    "--retention",
+    "limits",
+    "--max-msg-size=-1",
+    "--discard=old",
+    "--defaults",
+)
 
 ADVISORY = "io.nats.jetstream.advisory.v1."
-FORMS = {"api_audit", "stream_action", "consumer_action", "nak", "terminated", "snapshot_complete", "restore_complete"}
+ADVISORY_TYPES = {
+    "api_audit",
+    "stream_action",
+    "consumer_action",
+    "nak",
+    "terminated",
+    "snapshot_complete",
+    "restore_complete",
+}
 
 
 @pytest.fixture
@@ -32,22 +51,22 @@ def server(shared_server: StartServer) -> Server:
 
 @pytest.fixture
 def nats(server: Server, tmp_path: Path) -> Iterator[Tool]:
-    yield Tool("nats", home=tmp_path, before=["--server", f"127.0.0.1:{server.client_port}", "--no-context"])
+    yield Tool("nats", home=tmp_path, base_args=["--server", f"127.0.0.1:{server.client_port}", "--no-context"])
 
 
 async def info(nats: Tool, *asset: str) -> dict[str, Any]:
-    """What the tool knows of a stream, or of a consumer."""
+    """Return the CLI's JSON info for a stream or a consumer."""
     kind = "stream" if len(asset) == 1 else "consumer"
-    told: dict[str, Any] = json.loads((await nats.run(kind, "info", *asset, "-j")).out)
-    return told
+    response: dict[str, Any] = json.loads((await nats.run(kind, "info", *asset, "-j")).out)
+    return response
 
 
-async def test_orders_are_kept_and_dispatched(server: Server, nats: Tool, tmp_path: Path) -> None:
-    made = await nats.run("stream", "add", "ORDERS", *ORDERS)
-    assert "Stream ORDERS was created" in made.text
+async def test_stream_and_consumer_lifecycle(server: Server, nats: Tool, tmp_path: Path) -> None:
+    created = await nats.run("stream", "add", "ORDERS", *ORDERS)
+    assert "Stream ORDERS was created" in created.text
     assert "ORDERS" in (await nats.run("stream", "ls")).text
 
-    # The configuration as a file, and an edit with it.
+    # Edit the stream from a configuration file.
     config = (await info(nats, "ORDERS"))["config"] | {"description": "all orders"}
     (tmp_path / "orders.json").write_text(json.dumps(config))
     await nats.run("stream", "edit", "ORDERS", "--config", "orders.json", "-f")
@@ -56,7 +75,7 @@ async def test_orders_are_kept_and_dispatched(server: Server, nats: Tool, tmp_pa
     assert (await info(nats, "ARCHIVE"))["config"]["subjects"] == ["ORDERS_ARCHIVE.*"]
     await nats.run("stream", "rm", "ARCHIVE", "-f")
 
-    # Messages, one of which goes, then all.
+    # Publish messages, delete one, then purge.
     assert '"seq":1' in (await nats.run("req", "ORDERS.scratch", "hello")).text.replace(" ", "")
     await nats.run("pub", "ORDERS.scratch", "hello {{Count}}", "--count", "3")
     await eventually_messages(nats, 4)
@@ -66,16 +85,63 @@ async def test_orders_are_kept_and_dispatched(server: Server, nats: Tool, tmp_pa
     await nats.run("stream", "purge", "ORDERS", "-f")
     assert (await info(nats, "ORDERS"))["state"]["messages"] == 0
 
-    # A consumer that is asked, and one that sends.
-    await nats.run("consumer", "add", "ORDERS", "NEW", "--filter", "ORDERS.received", "--ack", "explicit", "--pull",
-                   "--deliver", "all", "--max-deliver=-1", "--sample", "100", "--defaults")  # fmt: skip
-    await nats.run("consumer", "add", "ORDERS", "DISPATCH", "--filter", "ORDERS.processed", "--ack", "explicit",
-                   "--pull", "--deliver", "all", "--sample", "100", "--max-deliver=20", "--defaults")  # fmt: skip
-    await nats.run("consumer", "add", "ORDERS", "MONITOR", "--ack", "none", "--target", "monitor.ORDERS", "--deliver",
-                   "last", "--replay", "instant", "--filter", "", "--defaults")  # fmt: skip
+    # Pull and push consumers.
+    await nats.run(
+        "consumer",
+        "add",
+        "ORDERS",
+        "NEW",
+        "--filter",
+        "ORDERS.received",
+        "--ack",
+        "explicit",
+        "--pull",
+        "--deliver",
+        "all",
+        "--max-deliver=-1",
+        "--sample",
+        "100",
+        "--defaults",
+    )
+    await nats.run(
+        "consumer",
+        "add",
+        "ORDERS",
+        "DISPATCH",
+        "--filter",
+        "ORDERS.processed",
+        "--ack",
+        "explicit",
+        "--pull",
+        "--deliver",
+        "all",
+        "--sample",
+        "100",
+        "--max-deliver=20",
+        "--defaults",
+    )
+    await nats.run(
+        "consumer",
+        "add",
+        "ORDERS",
+        "MONITOR",
+        "--ack",
+        "none",
+        "--target",
+        "monitor.ORDERS",
+        "--deliver",
+        "last",
+        "--replay",
+        "instant",
+        "--filter",
+        "",
+        "--defaults",
+    )
     assert re.findall("NEW|DISPATCH|MONITOR", (await nats.run("consumer", "ls", "ORDERS", "--names")).out) == [
-        "DISPATCH", "MONITOR", "NEW",
-    ]  # fmt: skip
+        "DISPATCH",
+        "MONITOR",
+        "NEW",
+    ]
     async with nats.running("sub", "monitor.ORDERS", "--raw") as monitor:
         await wait_for_interest(server, "monitor.ORDERS")
         for number in (1, 2, 3):
@@ -93,16 +159,16 @@ async def test_orders_are_kept_and_dispatched(server: Server, nats: Tool, tmp_pa
 
 
 async def eventually_messages(nats: Tool, count: int) -> None:
-    """Waits until the stream has so many messages: those of `pub` are not acknowledged."""
+    """Wait until the stream has `count` messages, since `nats pub` does not wait for a PubAck."""
 
-    async def there() -> bool:
+    async def has_count() -> bool:
         messages: int = (await info(nats, "ORDERS"))["state"]["messages"]
         return messages == count
 
-    await eventually(there, what=f"{count} messages")
+    await eventually(has_count, what=f"{count} messages")
 
 
-async def test_values_are_kept_by_key(nats: Tool) -> None:
+async def test_key_value_commands(nats: Tool) -> None:
     await nats.run("kv", "add", "CONFIG", "--history", "5")
     for value in ("one", "two"):
         await nats.run("kv", "put", "CONFIG", "key.a", value)
@@ -114,7 +180,7 @@ async def test_values_are_kept_by_key(nats: Tool) -> None:
     await nats.run("kv", "del", "CONFIG", "-f")
 
 
-async def test_objects_are_kept_whole(nats: Tool, tmp_path: Path) -> None:
+async def test_object_store_commands(nats: Tool, tmp_path: Path) -> None:
     content = bytes(range(256)) * 800
     (tmp_path / "object.bin").write_bytes(content)
     await nats.run("object", "add", "FILES")
@@ -125,29 +191,28 @@ async def test_objects_are_kept_whole(nats: Tool, tmp_path: Path) -> None:
     await nats.run("object", "del", "FILES", "-f")
 
 
-async def test_what_is_said_has_the_published_form(server: Server, nats: Tool, tmp_path: Path, login: Dial) -> None:
-    """JetStream checklist 250."""
-    listener = await login(server, headers=True)
-    await listener.subscribe("$JS.EVENT.>")
-    js = await Asker(await login(server, headers=True, no_responders=True)).open()
-    said = [
+async def test_responses_and_advisories_match_schemas(server: Server, nats: Tool, tmp_path: Path, login: Dial) -> None:
+    subscriber = await login(server, headers=True)
+    await subscriber.subscribe("$JS.EVENT.>")
+    js = await JetStreamClient(await login(server, headers=True, no_responders=True)).open()
+    documents = [
         await js.api("INFO"),
-        await js.stream("FORM"),
+        await js.create_stream("FORM"),
         await js.api("STREAM.INFO.FORM"),
         await js.api("STREAM.LIST"),
     ]
-    said.append(await js.consumer("FORM", "C", sample_freq="100"))
-    for form in (b"-NAK", b"+TERM", b"+ACK"):
+    documents.append(await js.create_consumer("FORM", "C", sample_freq="100"))
+    for ack_type in (b"-NAK", b"+TERM", b"+ACK"):
         await js.publish("FORM.a")
         await js.pull("FORM", "C")
-        await js.ack(await js.received(), form)
-    said.append(await js.api("CONSUMER.INFO.FORM.C"))
+        await js.ack(await js.next_delivery(), ack_type)
+    documents.append(await js.api("CONSUMER.INFO.FORM.C"))
     await nats.run("stream", "backup", "FORM", "form", "--no-progress")
     await js.api("STREAM.DELETE.FORM")
     await nats.run("stream", "restore", "form", "--no-progress")
-    while not {document["type"].removeprefix(ADVISORY) for document in said} >= FORMS:
-        said.append((await listener.expect_message()).json())
+    while not {document["type"].removeprefix(ADVISORY) for document in documents} >= ADVISORY_TYPES:
+        documents.append((await subscriber.expect_message()).json())
     await js.api("STREAM.DELETE.FORM")
-    for document in {document["type"]: document for document in said}.values():
+    for document in {document["type"]: document for document in documents}.values():
         (tmp_path / "document.json").write_text(json.dumps(document))
         await nats.run("schema", "validate", document["type"], "document.json")

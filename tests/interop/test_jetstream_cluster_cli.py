@@ -1,23 +1,23 @@
-"""The `nats` command line tool on a cluster that keeps streams: what it makes, shows and moves."""
+"""The `nats` CLI against a JetStream cluster: replicated assets, reports and failover."""
 
 from __future__ import annotations
 
 import json
 from pathlib import Path
 
-from tests.cluster.test_moving_streams import ACCOUNTS
+from tests.cluster.jetstream.test_placement import ACCOUNTS
 from tests.kit.eventually import eventually
-from tests.kit.stream_clusters import AGREE_S, stream_cluster
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 from tests.kit.tools import Tool
 
 
-async def test_streams_keys_and_objects_have_replicas(tmp_path: Path) -> None:
-    async with stream_cluster(tmp_path / "nodes", more=ACCOUNTS) as cluster:
+async def test_replicated_stream_kv_and_object_store(tmp_path: Path) -> None:
+    async with jetstream_cluster(tmp_path / "nodes", more=ACCOUNTS) as cluster:
         url = f"127.0.0.1:{cluster.servers['n2'].client_port}"
-        nats = Tool("nats", home=tmp_path, before=["--server", url, "--no-context"])
-        admin = Tool("nats", home=tmp_path, before=["--server", f"sys:sys@{url}", "--no-context"])
-        made = await nats.run("stream", "add", "ORDERS", "--subjects", "ORDERS.*", "--replicas", "3", "--defaults")
-        assert "Stream ORDERS was created" in made.text and "Replicas: 3" in made.text
+        nats = Tool("nats", home=tmp_path, base_args=["--server", url, "--no-context"])
+        admin = Tool("nats", home=tmp_path, base_args=["--server", f"sys:sys@{url}", "--no-context"])
+        created = await nats.run("stream", "add", "ORDERS", "--subjects", "ORDERS.*", "--replicas", "3", "--defaults")
+        assert "Stream ORDERS was created" in created.text and "Replicas: 3" in created.text
         await nats.run("pub", "ORDERS.new", "hello {{Count}}", "--count", "20", "--jetstream")
         await nats.run("consumer", "add", "ORDERS", "NEW", "--pull", "--defaults")
         assert "hello 1" in (await nats.run("consumer", "next", "ORDERS", "NEW", "--ack")).text
@@ -34,24 +34,24 @@ async def test_streams_keys_and_objects_have_replicas(tmp_path: Path) -> None:
         assert (tmp_path / "copy").read_bytes() == bytes(300_000)
 
         async def leader() -> str:
-            told = json.loads((await nats.run("stream", "info", "ORDERS", "-j")).out)
-            return str(told["cluster"]["leader"])
+            info = json.loads((await nats.run("stream", "info", "ORDERS", "-j")).out)
+            return str(info["cluster"]["leader"])
 
         before = await leader()
         await nats.run("stream", "cluster", "step-down", "ORDERS")
         assert await leader() != before
-        shown = (await admin.run("server", "report", "jetstream")).text
-        assert all(name in shown for name in cluster.names) and "RAFT Meta Group" in shown
+        server_report = (await admin.run("server", "report", "jetstream")).text
+        assert all(name in server_report for name in cluster.names) and "RAFT Meta Group" in server_report
 
-        await cluster.kill(await leader_beside(cluster.names, await leader(), than="n2"))
+        await cluster.kill(await choose_node_to_kill(cluster.names, await leader(), connected_to="n2"))
 
-        async def taken() -> bool:
-            found = await nats.run("req", "ORDERS.new", "again", "--timeout", "1s", "--raw")
-            return '"seq"' in found.text.replace(" ", "")
+        async def is_acked() -> bool:
+            result = await nats.run("req", "ORDERS.new", "again", "--timeout", "1s", "--raw")
+            return '"seq"' in result.text.replace(" ", "")
 
-        await eventually(taken, within_s=AGREE_S, what="an acknowledgement after the loss of a node")
+        await eventually(is_acked, within_s=CONVERGE_TIMEOUT_S, what="an acknowledgement after the loss of a node")
 
 
-async def leader_beside(names: list[str], leader: str, *, than: str) -> str:
-    """A node to kill that the tool is not connected to: the leader, if it is another one."""
-    return leader if leader != than else next(name for name in names if name != than)
+async def choose_node_to_kill(names: list[str], leader: str, *, connected_to: str) -> str:
+    """Choose a node that the CLI is not connected to, preferably the leader."""
+    return leader if leader != connected_to else next(name for name in names if name != connected_to)

@@ -24,7 +24,7 @@ def server(shared_server: StartServer) -> Server:
 
 
 @in_asyncio
-async def test_messages_are_fetched_and_acknowledged(server: Server) -> None:
+async def test_pull_consumer_fetch_and_ack(server: Server) -> None:
     async with connected(server) as client:
         context = client.jetstream()
         await context.add_stream(name="PY_FETCHED", subjects=["py.fetched.*"])
@@ -37,9 +37,9 @@ async def test_messages_are_fetched_and_acknowledged(server: Server) -> None:
         for message in messages[:-1]:
             await message.ack_sync()
         await messages[-1].nak()
-        again = (await consumer.fetch(1))[0]
-        assert (again.metadata.sequence.stream, again.metadata.num_delivered) == (10, 2)
-        await again.ack_sync()
+        redelivered = (await consumer.fetch(1))[0]
+        assert (redelivered.metadata.sequence.stream, redelivered.metadata.num_delivered) == (10, 2)
+        await redelivered.ack_sync()
         with pytest.raises(nats.errors.TimeoutError):
             await consumer.fetch(1, timeout=0.2)
         info = await consumer.consumer_info()
@@ -47,7 +47,7 @@ async def test_messages_are_fetched_and_acknowledged(server: Server) -> None:
 
 
 @in_asyncio
-async def test_messages_are_pushed_in_order(server: Server) -> None:
+async def test_push_consumer_delivers_in_order(server: Server) -> None:
     async with connected(server) as client:
         context = client.jetstream()
         await context.add_stream(name="PY_PUSHED", subjects=["py.pushed"])
@@ -55,19 +55,19 @@ async def test_messages_are_pushed_in_order(server: Server) -> None:
             await context.publish("py.pushed", str(number).encode())
         ordered = await context.subscribe("py.pushed", ordered_consumer=True)
         assert [(await ordered.next_msg()).data for _ in range(200)] == [str(number).encode() for number in range(200)]
-        heard: asyncio.Queue[bytes] = asyncio.Queue()
+        received: asyncio.Queue[bytes] = asyncio.Queue()
 
-        async def take(message: nats.aio.msg.Msg) -> None:
+        async def on_message(message: nats.aio.msg.Msg) -> None:
             await message.ack()
-            heard.put_nowait(message.data)
+            received.put_nowait(message.data)
 
         config = ConsumerConfig(ack_policy=AckPolicy.EXPLICIT, max_ack_pending=5)
-        await context.subscribe("py.pushed", "workers", cb=take, manual_ack=True, config=config)
-        assert {await heard.get() for _ in range(200)} == {str(number).encode() for number in range(200)}
+        await context.subscribe("py.pushed", "workers", cb=on_message, manual_ack=True, config=config)
+        assert {await received.get() for _ in range(200)} == {str(number).encode() for number in range(200)}
 
 
 @in_asyncio
-async def test_work_is_done_once(server: Server) -> None:
+async def test_work_queue_removes_acked_messages(server: Server) -> None:
     async with connected(server) as client:
         context = client.jetstream()
         config = StreamConfig(name="PY_WORK", subjects=["py.work"], retention=RetentionPolicy.WORK_QUEUE)
@@ -85,12 +85,11 @@ async def test_work_is_done_once(server: Server) -> None:
 
 
 @in_asyncio
-async def test_a_bucket_keeps_values(server: Server) -> None:
-    """JetStream checklist 246."""
+async def test_key_value_operations(server: Server) -> None:
     async with connected(server) as client:
         bucket = await client.jetstream().create_key_value(KeyValueConfig(bucket="PY_VALUES", history=5))
         watcher = await bucket.watchall()
-        assert await watcher.updates() is None  # nothing there yet
+        assert await watcher.updates() is None  # no initial values
         first = await bucket.put("color", b"red")
         with pytest.raises(KeyWrongLastSequenceError):
             await bucket.create("color", b"green")
@@ -108,24 +107,27 @@ async def test_a_bucket_keeps_values(server: Server) -> None:
         await bucket.purge("color")
         with pytest.raises(KeyNotFoundError):
             await bucket.get("weight")
-        told = [await watcher.updates() for _ in range(5)]
-        assert [(entry.key, entry.operation) for entry in told if entry] == [
-            ("color", None), ("color", None), ("size", None), ("color", "DEL"), ("color", "PURGE"),
-        ]  # fmt: skip
+        updates = [await watcher.updates() for _ in range(5)]
+        assert [(entry.key, entry.operation) for entry in updates if entry] == [
+            ("color", None),
+            ("color", None),
+            ("size", None),
+            ("color", "DEL"),
+            ("color", "PURGE"),
+        ]
         status = await bucket.status()
         assert (status.bucket, status.history) == ("PY_VALUES", 5)
 
 
 @in_asyncio
-async def test_a_store_keeps_objects(server: Server) -> None:
-    """JetStream checklist 247."""
+async def test_object_store_operations(server: Server) -> None:
     async with connected(server) as client:
         context = client.jetstream()
         store = await context.create_object_store("PY_OBJECTS", ObjectStoreConfig(description="of a test"))
         info = await store.put("large", OBJECT)
         assert (info.size, info.chunks) == (len(OBJECT), CHUNKS)
-        found = await store.get("large")
-        assert found.data == OBJECT
+        result = await store.get("large")
+        assert result.data == OBJECT
         await store.put("large", b"small now")
         assert (await store.get("large")).data == b"small now"
         assert [entry.name for entry in await store.list()] == ["large"]

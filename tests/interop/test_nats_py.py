@@ -1,4 +1,4 @@
-"""The official Python client (nats-py, asyncio) against both servers: the basics every application relies on."""
+"""Core NATS features through the official Python client (nats-py), against both servers."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from nats.aio.msg import Msg
 
 from tests.conftest import StartServer
 from tests.kit.certificates import CertificateAuthority
-from tests.kit.identities import UserKey
 from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind, start_server
+from tests.kit.user_keys import UserKey
 
-SCENARIO_S = 30.0
+TEST_TIMEOUT_S = 30.0
 KEY = UserKey()
 USERS = f"""
 accounts {{
@@ -32,18 +32,18 @@ accounts {{
 
 
 def in_asyncio(scenario: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Makes a test of an asyncio coroutine: it gets a loop of its own and a deadline."""
+    """Run an asyncio test in its own event loop, with a timeout."""
 
     @functools.wraps(scenario)
     def test(**fixtures: Any) -> None:
-        asyncio.run(asyncio.wait_for(scenario(**fixtures), SCENARIO_S))
+        asyncio.run(asyncio.wait_for(scenario(**fixtures), TEST_TIMEOUT_S))
 
     return test
 
 
 @asynccontextmanager
 async def connected(server: Server, **options: Any) -> AsyncIterator[Client]:
-    """A connected client, closed at the end."""
+    """Yield a connected client and close it on exit."""
     scheme = "tls" if "tls" in options else "nats"
     client = await nats.connect(
         f"{scheme}://127.0.0.1:{server.client_port}", **{"allow_reconnect": False, "connect_timeout": 5, **options}
@@ -54,8 +54,11 @@ async def connected(server: Server, **options: Any) -> AsyncIterator[Client]:
         await client.close()
 
 
-async def settle(client: Client) -> None:
-    """Waits until the server has processed everything: the first PING of this client may overtake what is buffered."""
+async def flush_all(client: Client) -> None:
+    """Wait until the server has processed everything.
+
+    This flushes twice, because the first PING may overtake buffered data.
+    """
     await client.flush()
     await client.flush()
 
@@ -66,10 +69,10 @@ def server(shared_server: StartServer) -> Server:
 
 
 @in_asyncio
-async def test_subscriber_receives_what_is_published(server: Server) -> None:
+async def test_publish_and_subscribe(server: Server) -> None:
     async with connected(server) as publisher, connected(server) as receiver:
         subscription = await receiver.subscribe("py.plain.*")
-        await settle(receiver)
+        await flush_all(receiver)
         for number in range(100):
             await publisher.publish(f"py.plain.{number}", str(number).encode())
         got = [await subscription.next_msg(timeout=5) for _ in range(100)]
@@ -77,7 +80,7 @@ async def test_subscriber_receives_what_is_published(server: Server) -> None:
 
 
 @in_asyncio
-async def test_headers_arrive_as_they_were_sent(server: Server) -> None:
+async def test_headers_are_preserved(server: Server) -> None:
     async with connected(server) as client:
         subscription = await client.subscribe("py.headers")
         await client.publish("py.headers", b"body", reply="py.back", headers={"X-Kind": "value", "Other": "1"})
@@ -87,33 +90,33 @@ async def test_headers_arrive_as_they_were_sent(server: Server) -> None:
 
 
 @in_asyncio
-async def test_request_is_answered(server: Server) -> None:
-    async def answer(message: Msg) -> None:
+async def test_request_receives_reply(server: Server) -> None:
+    async def respond(message: Msg) -> None:
         await message.respond(b"answer to " + message.data)
 
     async with connected(server) as service, connected(server) as client:
-        await service.subscribe("py.service", cb=answer)
-        await settle(service)
-        answers = await asyncio.gather(*[client.request("py.service", str(n).encode(), timeout=5) for n in range(50)])
-        assert [answered.data for answered in answers] == [f"answer to {n}".encode() for n in range(50)]
+        await service.subscribe("py.service", cb=respond)
+        await flush_all(service)
+        replies = await asyncio.gather(*[client.request("py.service", str(n).encode(), timeout=5) for n in range(50)])
+        assert [reply.data for reply in replies] == [f"answer to {n}".encode() for n in range(50)]
 
 
 @in_asyncio
-async def test_request_without_responder_fails_at_once(server: Server) -> None:
+async def test_request_raises_no_responders(server: Server) -> None:
     async with connected(server) as client:
         with pytest.raises(nats.errors.NoRespondersError):
             await client.request("py.nobody", b"", timeout=5)
 
 
 @in_asyncio
-async def test_queue_group_shares_the_work(server: Server) -> None:
+async def test_queue_group_distributes_messages(server: Server) -> None:
     seen: list[tuple[int, bytes]] = []
 
     def member(number: int) -> Callable[[Msg], Awaitable[None]]:
-        async def note(message: Msg) -> None:
+        async def callback(message: Msg) -> None:
             seen.append((number, message.data))
 
-        return note
+        return callback
 
     async with connected(server) as client:
         for number in range(3):
@@ -126,20 +129,20 @@ async def test_queue_group_shares_the_work(server: Server) -> None:
 
 
 @in_asyncio
-async def test_unsubscribe_after_a_number_of_messages(server: Server) -> None:
+async def test_auto_unsubscribe_after_limit(server: Server) -> None:
     async with connected(server) as client:
         subscription = await client.subscribe("py.limited")
         await subscription.unsubscribe(limit=3)
         for number in range(6):
             await client.publish("py.limited", str(number).encode())
-        await settle(client)
+        await flush_all(client)
         assert [(await subscription.next_msg(timeout=5)).data for _ in range(3)] == [b"0", b"1", b"2"]
         with pytest.raises((nats.errors.TimeoutError, nats.errors.BadSubscriptionError, nats.errors.Error)):
             await subscription.next_msg(timeout=0.2)
 
 
 @in_asyncio
-async def test_large_payload_arrives_and_a_larger_one_is_refused(server: Server) -> None:
+async def test_max_payload_is_enforced(server: Server) -> None:
     async with connected(server) as client:
         subscription = await client.subscribe("py.large")
         assert client.max_payload == 1048576
@@ -151,18 +154,18 @@ async def test_large_payload_arrives_and_a_larger_one_is_refused(server: Server)
 
 
 @in_asyncio
-async def test_credentials_of_every_kind_are_accepted(shared_server: StartServer) -> None:
+async def test_password_and_nkey_authentication(shared_server: StartServer) -> None:
     server = shared_server(USERS)
     key_options = {"nkeys_seed_str": KEY.seed}
     async with connected(server, user="a", password="p") as a, connected(server, **key_options) as by_key:
         subscription = await by_key.subscribe("py.same.account")
-        await settle(by_key)
+        await flush_all(by_key)
         await a.publish("py.same.account", b"hello")
         assert (await subscription.next_msg(timeout=5)).data == b"hello"
 
 
 @in_asyncio
-async def test_wrong_password_is_refused(shared_server: StartServer) -> None:
+async def test_wrong_password_is_rejected(shared_server: StartServer) -> None:
     with pytest.raises(nats.errors.Error, match=r"(?i)authorization violation"):
         async with connected(shared_server(USERS), user="a", password="wrong"):
             pytest.fail("connected with a wrong password")
@@ -172,13 +175,13 @@ async def test_wrong_password_is_refused(shared_server: StartServer) -> None:
 async def test_permission_violations_reach_the_error_callback(shared_server: StartServer) -> None:
     errors: list[str] = []
 
-    async def note(error: Exception) -> None:
+    async def callback(error: Exception) -> None:
         errors.append(str(error).lower())
 
-    async with connected(shared_server(USERS), user="b", password="p", error_cb=note) as client:
+    async with connected(shared_server(USERS), user="b", password="p", error_cb=callback) as client:
         await client.publish("forbidden.subject", b"")
         await client.subscribe("forbidden.too")
-        await settle(client)
+        await flush_all(client)
         assert client.is_connected
     assert any('permissions violation for publish to "forbidden.subject"' in error for error in errors), errors
     assert any('permissions violation for subscription to "forbidden.too"' in error for error in errors), errors
@@ -196,27 +199,27 @@ async def test_tls_connection_works(shared_server: StartServer, authority: Certi
 
 
 @in_asyncio
-async def test_client_reconnects_and_resubscribes_when_the_server_returns(server_kind: ServerKind) -> None:
+async def test_client_resubscribes_after_server_restart(server_kind: ServerKind) -> None:
     address = f"127.0.0.1:{free_ports(1)[0]}"
     first = start_server(server_kind, listen=address)
     reconnected = asyncio.Event()
 
-    async def note() -> None:
+    async def callback() -> None:
         reconnected.set()
 
     client = await nats.connect(
-        f"nats://{address}", reconnect_time_wait=0.05, max_reconnect_attempts=-1, reconnected_cb=note
+        f"nats://{address}", reconnect_time_wait=0.05, max_reconnect_attempts=-1, reconnected_cb=callback
     )
     try:
         subscription = await client.subscribe("py.again")
-        await settle(client)
+        await flush_all(client)
         await asyncio.to_thread(first.stop)
         second = await asyncio.to_thread(start_server, server_kind, listen=address)
         try:
             await reconnected.wait()
             await client.publish("py.again", b"still here")
             assert (await subscription.next_msg(timeout=5)).data == b"still here"
-            await client.close()  # before the server: a client that notices its end while it closes raises
+            await client.close()  # first: close() raises if the server disconnects during it
         finally:
             await asyncio.to_thread(second.stop)
     finally:
@@ -224,7 +227,7 @@ async def test_client_reconnects_and_resubscribes_when_the_server_returns(server
 
 
 @in_asyncio
-async def test_server_facts_reach_the_client(server: Server) -> None:
+async def test_client_sees_server_version_and_client_id(server: Server) -> None:
     async with connected(server) as client:
         assert "2.15.1" in str(client.connected_server_version)
         assert client.client_id > 0

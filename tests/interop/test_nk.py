@@ -1,4 +1,4 @@
-"""Keys made by the `nk` tool: the server takes what it signs, and the `nats` tool logs in with them."""
+"""Authentication with keys and signatures produced by the `nk` tool."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import Dial, StartServer
-from tests.kit.rawclient import RawClient
+from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server
 from tests.kit.tools import Tool, wait_for_interest
 
@@ -21,20 +21,20 @@ def nk(tmp_path: Path) -> Tool:
 
 
 async def make_key(nk: Tool, kind: str = "user") -> tuple[str, str]:
-    """A fresh seed and its public key."""
-    finished = await nk.run("-gen", kind, "-pubout")
-    seed, public = finished.out.split()
+    """Generate a seed and its public key."""
+    result = await nk.run("-gen", kind, "-pubout")
+    seed, public = result.out.split()
     return seed, public
 
 
 async def sign(nk: Tool, seed: str, nonce: str) -> str:
-    """What the tool signs the nonce with."""
+    """Sign a nonce with `nk`."""
     (nk.home / "nonce").write_text(nonce)
     (nk.home / "seed").write_text(seed)
     return (await nk.run("-sign", "nonce", "-inkey", "seed")).out.strip()
 
 
-async def test_generated_keys_have_their_letters(nk: Tool) -> None:
+async def test_generated_keys_have_type_prefix(nk: Tool) -> None:
     for kind, letter in (("user", "U"), ("account", "A"), ("server", "N"), ("operator", "O"), ("cluster", "C")):
         seed, public = await make_key(nk, kind)
         assert re.fullmatch(f"S{letter}[A-Z2-7]{{56}}", seed)
@@ -47,7 +47,7 @@ async def test_server_accepts_a_nonce_signed_by_nk(nk: Tool, shared_server: Star
     await c.connect(nkey=public, sig=await sign(nk, seed, c.info["nonce"]))
 
 
-async def test_server_refuses_a_nonce_signed_with_another_key(nk: Tool, shared_server: StartServer, dial: Dial) -> None:
+async def test_signature_from_wrong_key_is_rejected(nk: Tool, shared_server: StartServer, dial: Dial) -> None:
     _, public = await make_key(nk)
     other_seed, other_public = await make_key(nk)
     server = shared_server(CONFIG.format(public=public))
@@ -71,6 +71,6 @@ async def test_nats_tool_logs_in_with_a_seed_file(nk: Tool, shared_server: Start
 
 
 def nats(server: Server, home: Path, key_file: str) -> Tool:
-    """The `nats` tool with a seed file."""
+    """Return the `nats` CLI configured with a seed file."""
     url = f"127.0.0.1:{server.client_port}"
-    return Tool("nats", home=home, before=["--server", url, "--no-context", "--nkey", str(home / key_file)])
+    return Tool("nats", home=home, base_args=["--server", url, "--no-context", "--nkey", str(home / key_file)])

@@ -1,4 +1,4 @@
-"""Profiles of a working router, read by Go's own tool."""
+"""Check that `go tool pprof` can read the profiles of a router under load."""
 
 from __future__ import annotations
 
@@ -9,29 +9,29 @@ import httpx
 import trio
 
 from tests.kit.eventually import eventually
-from tests.kit.rawclient import raw_client
+from tests.kit.raw_client import raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
-WITHIN_S = 60.0
+TIMEOUT_S = 60.0
 
 
 async def pprof(path: Path, *flags: str) -> str:
-    """What `go tool pprof` says about a file."""
-    done = await trio.run_process(
+    """Run `go tool pprof` on a file and return its output."""
+    result = await trio.run_process(
         ["go", "tool", "pprof", *flags, str(path)], capture_stdout=True, stderr=subprocess.STDOUT
     )
-    return done.stdout.decode()
+    return result.stdout.decode()
 
 
-async def ask_again_and_again(server: Server) -> None:
-    """Work for Python."""
+async def poll_varz_forever(server: Server) -> None:
+    """Generate load for the Python control plane."""
     async with httpx.AsyncClient() as http:
         while True:
             await http.get(f"http://127.0.0.1:{server.monitor_port}/varz")
 
 
-async def publish_on_and_on(server: Server) -> None:
-    """Work for the engine."""
+async def publish_forever(server: Server) -> None:
+    """Generate load for the engine."""
     async with raw_client(server) as client:
         await client.connect()
         while True:
@@ -39,20 +39,20 @@ async def publish_on_and_on(server: Server) -> None:
             await client.ping_pong()
 
 
-async def test_a_profile_shows_functions_of_the_engine_and_of_python(tmp_path: Path) -> None:
-    async with running_server(ServerKind.OURS, monitoring=True, config="prof_port: -1") as server:
+async def test_profile_includes_engine_and_python_frames(tmp_path: Path) -> None:
+    async with running_server(ServerKind.NATSFLEET, monitoring=True, config="prof_port: -1") as server:
         url = f"http://127.0.0.1:{server.port('profile')}/debug/pprof"
-        async with trio.open_nursery() as nursery, httpx.AsyncClient(timeout=WITHIN_S) as http:
-            nursery.start_soon(ask_again_and_again, server)
-            nursery.start_soon(publish_on_and_on, server)
+        async with trio.open_nursery() as nursery, httpx.AsyncClient(timeout=TIMEOUT_S) as http:
+            nursery.start_soon(poll_varz_forever, server)
+            nursery.start_soon(publish_forever, server)
 
             async def shows_both() -> bool:
-                answer = await http.get(f"{url}/profile?seconds=1")
-                (tmp_path / "cpu").write_bytes(answer.content)
-                told = await pprof(tmp_path / "cpu", "-top", "-nodecount=2000")
-                return "natsfleet_core::" in told and "services.router." in told
+                response = await http.get(f"{url}/profile?seconds=1")
+                (tmp_path / "cpu").write_bytes(response.content)
+                report = await pprof(tmp_path / "cpu", "-top", "-nodecount=2000")
+                return "natsfleet_core::" in report and "services.router." in report
 
-            await eventually(shows_both, within_s=WITHIN_S)
+            await eventually(shows_both, within_s=TIMEOUT_S)
 
             memory = await http.get(f"{url}/allocs")
             assert memory.headers["content-disposition"] == 'attachment; filename="allocs"'
@@ -61,7 +61,7 @@ async def test_a_profile_shows_functions_of_the_engine_and_of_python(tmp_path: P
 
             stacks = (await http.get(f"{url}/goroutine?debug=2")).text
             assert "native thread nf-forward" in stacks
-            assert "services/router/serving_loop.py" in stacks
+            assert "services/router/server.py" in stacks
 
             assert (await http.get(f"{url}/nope")).status_code == 404
             assert (await http.get(f"{url}/")).text.count("<li>") == 6

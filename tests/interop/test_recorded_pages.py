@@ -1,4 +1,4 @@
-"""Pages that were recorded of nats-server: a server in the same situation shows the same members, of the same types."""
+"""Check that monitoring responses have the same fields and types as those recorded from nats-server."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from typing import Any
 import pytest
 
 from tests.kit.certificates import CertificateAuthority
-from tests.kit.clusters import client_of
+from tests.kit.clusters import connected_client
 from tests.kit.eventually import eventually
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S
 from tests.kit.json_shape import differences
 from tests.kit.monitoring import get
-from tests.kit.rawclient import open_connection, raw_client
-from tests.kit.recorded_pages import FOLDER, recorded_page
+from tests.kit.raw_client import open_connection, raw_client
+from tests.kit.recorded_pages import GOLDEN_DIR, load_recorded_page
 from tests.kit.servers import Server, ServerKind, running_server
-from tests.kit.stream_clusters import AGREE_S
-from tests.kit.sysclient import SystemClient
+from tests.kit.system_client import SystemClient
 from tests.kit.topologies import (
     CLIENT,
     STORE,
@@ -27,16 +27,16 @@ from tests.kit.topologies import (
     accounts,
     cluster,
     gateways,
-    operated,
+    operator_mode,
     replicated,
     single,
-    until_closed,
+    wait_for_closed_connections,
 )
-from tests.kit.wsclient import websocket_client
+from tests.kit.websocket_client import websocket_client
 
 Topology = Callable[[ServerKind], AbstractAsyncContextManager[Servers]]
 
-ASKED: Mapping[Topology, Mapping[str, Mapping[str, str]]] = {
+RECORDED_REQUESTS: Mapping[Topology, Mapping[str, Mapping[str, str]]] = {
     single: {
         "n1": {
             "varz-single": "/varz",
@@ -70,7 +70,7 @@ ASKED: Mapping[Topology, Mapping[str, Mapping[str, str]]] = {
             "accountz-full-OTH": "/accountz?acc=OTH",
         }
     },
-    operated: {"op": {"accountz-operator-jwt": "/accountz?acc=SYSTEM"}},
+    operator_mode: {"op": {"accountz-operator-jwt": "/accountz?acc=SYSTEM"}},
     cluster: {
         "c1": {
             "connz-cluster": "/connz",
@@ -109,7 +109,7 @@ ASKED: Mapping[Topology, Mapping[str, Mapping[str, str]]] = {
         },
     },
 }
-"""By topology and server, what gave each page: a path, or a request of the system account."""
+"""The HTTP path or system request behind each recording, by topology and server."""
 
 LEADERLESS = {
     "healthz-503-no-meta-leader": "/healthz",
@@ -117,8 +117,8 @@ LEADERLESS = {
 }
 OVER_HTTPS = {"varz-tls-ws-mqtt": "/varz", "connz-tls-ws-mqtt": "/connz?state=all&auth=1"}
 
-LEFT_OUT = {
-    # A page with some of the subscriptions, whichever come first.
+IGNORED_FIELDS = {
+    # This response lists an arbitrary subset of the subscriptions.
     "subsz-single-detail": ("subscriptions_list[].max?", "subscriptions_list[].qgroup?"),
     "varz-single-full": ("mqtt", "jetstream.config.unique_tag?", "jetstream.limits.max_ha_assets?"),
     "varz-tls-ws-mqtt": ("mqtt",),
@@ -126,7 +126,7 @@ LEFT_OUT = {
     "sys-statsz-cluster": ("statsz.jetstream.meta.snapshot.last_duration?", "statsz.jetstream.meta.replicas?"),
     "sys-jsz-cluster": ("data.meta_cluster.snapshot.last_duration?",),
     "jsz-cluster": ("meta_cluster.snapshot.last_duration?",),
-    # Who leads a stream says since when, and counts it; there another server did.
+    # Only the leader reports these fields, and a different server was leader in the recording.
     "jsz-cluster-consumers-config-raft": (
         "streams_leader?",
         "consumers_leader?",
@@ -134,30 +134,36 @@ LEFT_OUT = {
         "account_details[].stream_detail[].cluster.leader_since?",
         "account_details[].stream_detail[].consumer_detail[].cluster.leader_since?",
     ),
-    # Of this page some rows were kept, all of connections that carry several accounts.
+    # The recording was trimmed to rows of pooled routes.
     "routez-cluster-subsdetail": ("routes[].account?", "routes[].subscriptions_list_detail?"),
 }
-"""What the recorded servers had configured and these have not, or the page has not."""
-ALWAYS_LEFT_OUT = ("git_commit?", "http_req_stats", "routes[].rtt?", "leafs[].rtt?", "connections[].rtt?")
-"""What only nats-server has, who asked for what before, and what may not be measured yet."""
-OURS = tuple(f"{path}config.sync_always?" for path in ("", "jetstream.", "statsz.jetstream.", "data."))
-"""What natsfleet does more carefully."""
+"""Fields to ignore per recording, because the recorded server's configuration or state differed."""
+ALWAYS_IGNORED = ("git_commit?", "http_req_stats", "routes[].rtt?", "leafs[].rtt?", "connections[].rtt?")
+"""Fields that only nats-server has, that depend on earlier requests, or that may not be measured yet."""
+NATSFLEET_FIELDS = tuple(f"{path}config.sync_always?" for path in ("", "jetstream.", "statsz.jetstream.", "data."))
+"""Fields that appear because natsfleet fsyncs by default."""
 
 
-# Who leads a group knows more of the others, and since when; it did not need the votes of all.
-LEADERS = ("[].leader_since?", "[].voted_for?", "[].peers[].last_seen?", "[].peers[].last_replicated_index?")
-SHARED_LOG = tuple(
+# These fields depend on which node is leader and on which nodes voted.
+LEADER_FIELDS = ("[].leader_since?", "[].voted_for?", "[].peers[].last_seen?", "[].peers[].last_replicated_index?")
+PER_GROUP_WAL_FIELDS = tuple(
     f"[].{name}?"
     for name in (
-        "ipq_proposal_len", "ipq_entry_len", "ipq_resp_len", "ipq_apply_len", "wal.bytes", "wal.first_ts", "wal.last_ts",
+        "ipq_proposal_len",
+        "ipq_entry_len",
+        "ipq_resp_len",
+        "ipq_apply_len",
+        "wal.bytes",
+        "wal.first_ts",
+        "wal.last_ts",
         "wal.consumer_count",
     )
-)  # fmt: skip
-"""What groups with a log of their own tell, and with queues between them."""
+)
+"""Fields for per-group WALs and internal queues, which natsfleet does not have."""
 
 
-def groups_of(page: Any, *, consumers: bool) -> list[Any]:
-    """The groups of a page without their names, those of streams before those of all nodes."""
+def list_groups(page: Any, *, consumers: bool) -> list[Any]:
+    """Return the Raft groups in a response without their names, with stream groups before the meta group."""
     groups = {name: group for account in page.values() for name, group in account.items()}
     return [
         group | {"peers": list(group["peers"].values())}
@@ -166,87 +172,107 @@ def groups_of(page: Any, *, consumers: bool) -> list[Any]:
     ]
 
 
-async def answers(server: Server, questions: Mapping[str, str]) -> dict[str, Any]:
-    """What a server says, by the names of the recorded pages."""
-    given = {}
-    for name, path in questions.items():
+async def fetch_responses(server: Server, requests: Mapping[str, str]) -> dict[str, Any]:
+    """Return a server's responses, keyed by recording name."""
+    responses = {}
+    for name, path in requests.items():
         if path.startswith("/"):
             if path.endswith("=SYSTEM"):
                 path = path.removesuffix("SYSTEM") + (await get(server, "/accountz")).json()["system_account"]
-            given[name] = (await get(server, path)).json()
-    if len(given) < len(questions):
-        async with client_of(server, name="asks", user="sys", **{"pass": "sys"}, **CLIENT) as client:
+            responses[name] = (await get(server, path)).json()
+    if len(responses) < len(requests):
+        async with connected_client(server, name="asks", user="sys", **{"pass": "sys"}, **CLIENT) as client:
             system = await SystemClient(client).open()
-            for name in questions.keys() - given.keys():
-                given[name] = await system.ask(questions[name])
-    return given
+            for name in requests.keys() - responses.keys():
+                responses[name] = await system.request(requests[name])
+    return responses
 
 
-def wrong(name: str, page: Any, kind: ServerKind) -> list[str]:
-    """Where a page differs from the one that was recorded under this name."""
-    recorded = recorded_page(name)
-    if kind is ServerKind.OURS and name.startswith("ipqueuesz"):
-        recorded = {}  # there are no such queues
+def compare_with_recording(name: str, page: Any, kind: ServerKind) -> list[str]:
+    """Return the shape differences between a response and the named recording."""
+    recorded = load_recorded_page(name)
+    if kind is ServerKind.NATSFLEET and name.startswith("ipqueuesz"):
+        recorded = {}  # natsfleet has no such queues
     if name == "connz-tls-ws-mqtt":
         recorded["connections"] = [row for row in recorded["connections"] if "mqtt_client" not in row]
     if name.startswith("raftz"):
-        mine = kind is ServerKind.OURS
-        page, recorded = (groups_of(each, consumers=not mine) for each in (page, recorded))
-        return [f"{name}: {text}" for text in differences(page, recorded, but=LEADERS + SHARED_LOG * mine)]
-    but = (*ALWAYS_LEFT_OUT, *LEFT_OUT.get(name, ()), *(OURS if kind is ServerKind.OURS else ()))
-    return [f"{name}: {text}" for text in differences(page, recorded, but=but, in_order=False)]
+        is_natsfleet = kind is ServerKind.NATSFLEET
+        page, recorded = (list_groups(response, consumers=not is_natsfleet) for response in (page, recorded))
+        return [
+            f"{name}: {text}"
+            for text in differences(page, recorded, ignore=LEADER_FIELDS + PER_GROUP_WAL_FIELDS * is_natsfleet)
+        ]
+    ignore = (
+        *ALWAYS_IGNORED,
+        *IGNORED_FIELDS.get(name, ()),
+        *(NATSFLEET_FIELDS if kind is ServerKind.NATSFLEET else ()),
+    )
+    return [f"{name}: {text}" for text in differences(page, recorded, ignore=ignore, in_order=False)]
 
 
-def expect_none(found: list[str]) -> None:
-    if found:
-        pytest.fail("\n".join(found))
+def assert_no_mismatches(mismatches: list[str]) -> None:
+    if mismatches:
+        pytest.fail("\n".join(mismatches))
 
 
-@pytest.mark.parametrize("topology", ASKED)
-async def test_a_server_looks_as_recorded(server_kind: ServerKind, topology: Topology) -> None:
+@pytest.mark.parametrize("topology", RECORDED_REQUESTS)
+async def test_responses_match_recordings(server_kind: ServerKind, topology: Topology) -> None:
     async with topology(server_kind) as servers:
-        given = [await answers(servers[name], questions) for name, questions in ASKED[topology].items()]
-    expect_none([text for pages in given for name, page in pages.items() for text in wrong(name, page, server_kind)])
+        responses = [
+            await fetch_responses(servers[name], requests) for name, requests in RECORDED_REQUESTS[topology].items()
+        ]
+    assert_no_mismatches(
+        [
+            text
+            for pages in responses
+            for name, page in pages.items()
+            for text in compare_with_recording(name, page, server_kind)
+        ]
+    )
 
 
-async def test_a_server_that_has_lost_the_others_says_so_as_recorded(server_kind: ServerKind) -> None:
+async def test_healthz_without_meta_leader_matches_recording(server_kind: ServerKind) -> None:
     async with replicated(server_kind) as servers:
         for name in ("c2", "c3"):
             servers[name].signal(signal.SIGKILL)
         for name, path in LEADERLESS.items():
 
-            async def is_told(name: str = name, path: str = path) -> bool:
+            async def matches_recording(name: str = name, path: str = path) -> bool:
                 page = await get(servers["c1"], path)
-                return page.status == 503 and page.json() == recorded_page(name)
+                return page.status == 503 and page.json() == load_recorded_page(name)
 
-            await eventually(is_told, within_s=AGREE_S, what=name)
+            await eventually(matches_recording, within_s=CONVERGE_TIMEOUT_S, what=name)
 
 
-async def test_secure_clients_look_as_recorded(server_kind: ServerKind, authority: CertificateAuthority) -> None:
-    served, known = authority.issue_server(), authority.issue("cli", subject=(("CN", "cli"), ("O", "Org")))
-    files = f'cert_file: "{served.cert_file}", key_file: "{served.key_file}"'
+async def test_tls_clients_match_recordings(server_kind: ServerKind, authority: CertificateAuthority) -> None:
+    server_cert, client_cert = authority.issue_server(), authority.issue("cli", subject=(("CN", "cli"), ("O", "Org")))
+    files = f'cert_file: "{server_cert.cert_file}", key_file: "{server_cert.key_file}"'
     config = f"""
         server_name: t1, https: "127.0.0.1:-1", http_base_path: "/mon/", {STORE % ""}
         tls {{ {files}, ca_file: "{authority.ca_file}", verify: true, timeout: 3 }}
         websocket {{ listen: "127.0.0.1:-1", tls {{ {files} }} }}
     """
-    web = ssl.create_default_context(cafile=str(authority.ca_file))
-    web.check_hostname = False
+    https_context = ssl.create_default_context(cafile=str(authority.ca_file))
+    https_context.check_hostname = False
     async with (
         running_server(server_kind, config=config) as server,
-        raw_client(server, tls=authority.client_context(known)) as plain,
-        websocket_client(server, tls=web) as other,
+        raw_client(server, tls=authority.client_context(client_cert)) as plain,
+        websocket_client(server, tls=https_context) as other,
     ):
         await plain.connect(name="tlscli", lang="raw", version="1")
         await other.connect(name="wscli", lang="raw")
         stream = await open_connection(server)
         await stream.send_all(b"\x16\x03\x01\x00\x05hello")
         await stream.aclose()
-        await until_closed(server, 1, base="/mon", tls=web)
-        pages = {name: (await get(server, f"/mon{path}", tls=web)).json() for name, path in OVER_HTTPS.items()}
-    expect_none([text for name, page in pages.items() for text in wrong(name, page, server_kind)])
+        await wait_for_closed_connections(server, 1, base="/mon", tls=https_context)
+        pages = {
+            name: (await get(server, f"/mon{path}", tls=https_context)).json() for name, path in OVER_HTTPS.items()
+        }
+    assert_no_mismatches(
+        [text for name, page in pages.items() for text in compare_with_recording(name, page, server_kind)]
+    )
 
 
-def test_every_recorded_page_is_asked_for() -> None:
-    asked = {page for servers in ASKED.values() for questions in servers.values() for page in questions}
-    assert asked | set(OVER_HTTPS) | set(LEADERLESS) == {path.stem for path in FOLDER.glob("*.json")}
+def test_every_recording_is_used() -> None:
+    covered = {page for servers in RECORDED_REQUESTS.values() for requests in servers.values() for page in requests}
+    assert covered | set(OVER_HTTPS) | set(LEADERLESS) == {path.stem for path in GOLDEN_DIR.glob("*.json")}

@@ -1,4 +1,4 @@
-"""A headless Chromium that tests drive over its debugging pipe: one page, its scripts, its errors and its picture."""
+"""Drive headless Chromium over its DevTools pipe: open a page, run scripts, collect errors and take screenshots."""
 
 from __future__ import annotations
 
@@ -15,27 +15,34 @@ from typing import Any, Final
 import trio
 
 PROGRAMS: Final = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
-QUIET: Final = (
-    "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-    "--disable-component-update", "--disable-sync", "--hide-scrollbars", "--remote-debugging-pipe",
-)  # fmt: skip
+BROWSER_FLAGS: Final = (
+    "--headless",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--hide-scrollbars",
+    "--remote-debugging-pipe",
+)
 READ_BYTES: Final = 1 << 16
-WITHIN_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 
 
 class Page:
-    """An open page. `complaints` are the errors of its scripts, and what its own policy kept it from."""
+    """A browser page. `errors` collects script errors and Content-Security-Policy violations."""
 
-    def __init__(self, commands: trio.lowlevel.FdStream, answers: trio.lowlevel.FdStream) -> None:
+    def __init__(self, commands: trio.lowlevel.FdStream, responses: trio.lowlevel.FdStream) -> None:
         self._commands = commands
-        self._answers = answers
+        self._responses = responses
         self._buffer = b""
-        self._count = 0
+        self._last_id = 0
         self._session = ""
-        self.complaints: list[str] = []
+        self.errors: list[str] = []
 
     async def open(self, url: str, *, width: int = 1280, height: int = 900, dark: bool = False) -> None:
-        """Goes to a page, in a window of that size."""
+        """Navigate to `url` with the given viewport size."""
         target = await self.call("Target.createTarget", url="about:blank")
         attached = await self.call("Target.attachToTarget", targetId=target["targetId"], flatten=True)
         self._session = attached["sessionId"]
@@ -49,45 +56,45 @@ class Page:
         await self.call("Page.navigate", url=url)
 
     async def evaluate(self, script: str) -> Any:
-        """The value of an expression in the page; a promise is waited for."""
+        """Evaluate a JavaScript expression in the page, awaiting it if it is a promise."""
         result = await self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         assert "exceptionDetails" not in result, result["exceptionDetails"]
         return result["result"].get("value")
 
     async def wait_until(self, condition: str) -> None:
-        """Waits for an expression to become true."""
+        """Wait until a JavaScript expression is true."""
         script = f"""new Promise((done) => {{
             const look = () => ({condition}) ? done(true) : requestAnimationFrame(look); look(); }})"""
-        with trio.fail_after(WITHIN_S):
+        with trio.fail_after(TIMEOUT_S):
             await self.evaluate(script)
 
     async def screenshot(self, path: Path) -> None:
-        """Saves what the window shows as PNG."""
+        """Save the viewport as a PNG file."""
         shot = await self.call("Page.captureScreenshot", format="png")
         await trio.Path(path).write_bytes(b64decode(shot["data"]))
 
     async def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """One command of the debugging protocol, and its result."""
-        self._count += 1
-        message = {"id": self._count, "method": method, "params": parameters}
+        """Send a DevTools protocol command and return its result."""
+        self._last_id += 1
+        message = {"id": self._last_id, "method": method, "params": parameters}
         if self._session:
             message["sessionId"] = self._session
         await self._commands.send_all(json.dumps(message).encode() + b"\0")
         while True:
-            answer = await self._receive()
-            if answer.get("id") == self._count:
-                assert "error" not in answer, f"{method}: {answer['error']}"
-                result: dict[str, Any] = answer["result"]
+            response = await self._receive()
+            if response.get("id") == self._last_id:
+                assert "error" not in response, f"{method}: {response['error']}"
+                result: dict[str, Any] = response["result"]
                 return result
-            if answer.get("method") == "Runtime.exceptionThrown":
-                self.complaints.append(json.dumps(answer["params"]["exceptionDetails"]))
-            elif answer.get("method") == "Log.entryAdded" and answer["params"]["entry"]["level"] == "error":
-                self.complaints.append(answer["params"]["entry"]["text"])
+            if response.get("method") == "Runtime.exceptionThrown":
+                self.errors.append(json.dumps(response["params"]["exceptionDetails"]))
+            elif response.get("method") == "Log.entryAdded" and response["params"]["entry"]["level"] == "error":
+                self.errors.append(response["params"]["entry"]["text"])
 
     async def _receive(self) -> dict[str, Any]:
         while b"\0" not in self._buffer:
-            received = await self._answers.receive_some(READ_BYTES)
-            assert received, "the browser has ended"
+            received = await self._responses.receive_some(READ_BYTES)
+            assert received, "the browser exited"
             self._buffer += received
         text, _, self._buffer = self._buffer.partition(b"\0")
         message: dict[str, Any] = json.loads(text)
@@ -95,30 +102,32 @@ class Page:
 
 
 def find_browser() -> str:
-    """The program; a missing one fails the test."""
-    found = next((path for name in PROGRAMS if (path := shutil.which(name))), None)
-    assert found, "no Chromium; tests/interop/install says how to get it"
-    return found
+    """Return the path of the Chromium executable. Fail the test if there is none."""
+    executable = next((path for name in PROGRAMS if (path := shutil.which(name))), None)
+    assert executable, "Chromium not found; see tests/interop/install"
+    return executable
 
 
 @asynccontextmanager
 async def browser(profile: Path) -> AsyncIterator[Page]:
-    """A browser for as long as the block takes; `profile` is an empty folder for what it keeps."""
-    # The pipes are descriptors 3 and 4 of the browser, whatever they are here.
+    """Run a browser for the duration of the block. `profile` is an empty directory for its user data."""
+    # Chromium expects the pipes on descriptors 3 and 4.
     command_end, commands = os.pipe()
-    answers, answer_end = os.pipe()
-    arguments = [find_browser(), *QUIET, f"--user-data-dir={profile}"]
+    responses, response_end = os.pipe()
+    arguments = [find_browser(), *BROWSER_FLAGS, f"--user-data-dir={profile}"]
     if os.geteuid() == 0:
-        arguments.append("--no-sandbox")  # it refuses to start as root otherwise
-    shell = f'exec "$@" 3<&{command_end} 4>&{answer_end}'
+        arguments.append("--no-sandbox")  # required when running as root
+    shell = f'exec "$@" 3<&{command_end} 4>&{response_end}'
     process = subprocess.Popen(
-        ["bash", "-c", shell, "browser", *arguments], pass_fds=(command_end, answer_end),
-        stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-    )  # fmt: skip
+        ["bash", "-c", shell, "browser", *arguments],
+        pass_fds=(command_end, response_end),
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+    )
     os.close(command_end)
-    os.close(answer_end)
+    os.close(response_end)
     try:
-        async with trio.lowlevel.FdStream(commands) as sending, trio.lowlevel.FdStream(answers) as receiving:
+        async with trio.lowlevel.FdStream(commands) as sending, trio.lowlevel.FdStream(responses) as receiving:
             yield Page(sending, receiving)
     finally:
         process.kill()

@@ -1,4 +1,4 @@
-"""Clusters of servers under test, ours and real ones mixed."""
+"""Start clusters that mix natsfleet and nats-server."""
 
 from __future__ import annotations
 
@@ -8,24 +8,27 @@ from typing import Any
 
 import trio
 
-from tests.kit.rawclient import RawClient, raw_client
+from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
-JOIN_S = 15.0
-FIRST_S = 0.05
-LAST_S = 2.0
-"""How long to wait for a message before another one is published: while nothing was heard yet, and after that."""
+JOIN_TIMEOUT_S = 15.0
+PROBE_INTERVAL_S = 0.05
+DRAIN_TIMEOUT_S = 2.0
+"""How long to wait before publishing another probe, once the first has arrived.
+
+Until then `PROBE_INTERVAL_S` applies.
+"""
 
 PAIRS = [
-    (ServerKind.OURS, ServerKind.OURS),
-    (ServerKind.OURS, ServerKind.REAL),
-    (ServerKind.REAL, ServerKind.OURS),
+    (ServerKind.NATSFLEET, ServerKind.NATSFLEET),
+    (ServerKind.NATSFLEET, ServerKind.NATS_SERVER),
+    (ServerKind.NATS_SERVER, ServerKind.NATSFLEET),
 ]
-"""Who is dialled, and who dials."""
+"""Server kinds as (seed, joiner). The joiner dials the seed."""
 
 
 def pair_name(pair: object) -> str:
-    """`seed-joiner`, for the names of tests."""
+    """Return `seed-joiner` as a test ID."""
     assert isinstance(pair, tuple)
     return "-".join(kind.value for kind in pair)
 
@@ -33,14 +36,14 @@ def pair_name(pair: object) -> str:
 def cluster_config(
     *, name: str = "C", routes: tuple[int, ...] = (), more: str = "", listen: str = "127.0.0.1:-1"
 ) -> str:
-    """A cluster block that listens on a free port and dials others by their ports."""
+    """Return a `cluster` block that listens on a free port and has routes to the given ports."""
     urls = ", ".join(f'"nats://127.0.0.1:{port}"' for port in routes)
     named = f"name: {name}, " if name else ""
     return f'cluster {{ {named}listen: "{listen}", routes: [{urls}]\n{more} }}\n'
 
 
 @asynccontextmanager
-async def pair_of_servers(
+async def clustered_pair(
     kinds: tuple[ServerKind, ServerKind],
     *,
     config: str = "",
@@ -48,9 +51,9 @@ async def pair_of_servers(
     joiner_more: str | None = None,
     **options: Any,
 ) -> AsyncIterator[tuple[Server, Server]]:
-    """A seed and a server that has dialled it; both have `config` outside of their cluster blocks.
+    """Run a seed server and a second server with a route to it. `config` is added to both at the top level.
 
-    `more` goes into these blocks, in that of the joiner `joiner_more` instead if it is given.
+    `more` is added to both `cluster` blocks; `joiner_more`, if given, replaces it for the joiner.
     """
     async with AsyncExitStack() as stack:
         first = running_server(kinds[0], config=cluster_config(more=more) + config, **options)
@@ -60,32 +63,34 @@ async def pair_of_servers(
         yield seed, await stack.enter_async_context(running_server(kinds[1], config=joined, **options))
 
 
-async def until_heard(speaker: RawClient, listener: RawClient, subject: str, *, within_s: float = JOIN_S) -> None:
-    """Publishes on a subject until the listener, who subscribes to it, hears it; then everything is read away.
+async def wait_for_delivery(
+    publisher: RawClient, subscriber: RawClient, subject: str, *, within_s: float = JOIN_TIMEOUT_S
+) -> None:
+    """Publish probes on `subject` until the subscriber receives one, then drain the subscriber.
 
-    The last that was published is waited for: what the speaker said before has come then, too.
+    This waits for the latest probe, so everything that the publisher sent earlier has arrived too.
     """
-    await listener.subscribe(subject, sid="9999")
-    number, patience_s = 0, FIRST_S
+    await subscriber.subscribe(subject, sid="9999")
+    number, wait_s = 0, PROBE_INTERVAL_S
     with trio.fail_after(within_s):
-        heard = False
-        while not heard:
+        received = False
+        while not received:
             number += 1
-            await speaker.publish(subject, b"%d" % number)
+            await publisher.publish(subject, b"%d" % number)
             try:
-                while not heard:
-                    message = await listener.expect_message(within_s=patience_s)
-                    patience_s = LAST_S
-                    heard = (message.subject, message.payload) == (subject, b"%d" % number)
+                while not received:
+                    message = await subscriber.expect_message(within_s=wait_s)
+                    wait_s = DRAIN_TIMEOUT_S
+                    received = (message.subject, message.payload) == (subject, b"%d" % number)
             except AssertionError:
-                continue  # nobody has told the speaker's server yet
-    await listener.send(b"UNSUB 9999\r\nPING\r\n")
-    while (item := await listener.next_item()) != b"PONG\r\n":
+                continue  # interest has not propagated yet
+    await subscriber.send(b"UNSUB 9999\r\nPING\r\n")
+    while (item := await subscriber.next_item()) != b"PONG\r\n":
         assert item, "the server closed the connection"
 
 
 @asynccontextmanager
-async def client_of(server: Server, **options: Any) -> AsyncIterator[RawClient]:
-    """A client that is connected."""
+async def connected_client(server: Server, **options: Any) -> AsyncIterator[RawClient]:
+    """Yield a client that has completed the CONNECT handshake."""
     async with raw_client(server) as client:
         yield await client.connect(**options)

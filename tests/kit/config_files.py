@@ -1,19 +1,19 @@
-"""Configuration files in memory, for tests of the configuration."""
+"""In-memory configuration files for configuration tests."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 
-from services.shared.config.includes import ReadFile
-from services.shared.config.load import Loaded, load_options
+from services.shared.config.flags.overrides import FlagOverrides
+from services.shared.config.load import LoadedConfig, load_options
 from services.shared.config.options.node import Options
-from services.shared.config.overrides import FlagOverrides
+from services.shared.config.syntax.includes import ReadFile
 
 FILE = "node.conf"
 
 
-def reader(files: Mapping[str, str | bytes]) -> ReadFile:
-    """Reads files from a mapping."""
+def make_file_reader(files: Mapping[str, str | bytes]) -> ReadFile:
+    """Return a `ReadFile` that reads from a mapping."""
 
     def read_file(path: str) -> bytes:
         if path not in files:
@@ -30,12 +30,14 @@ def load(
     environ: Mapping[str, str] | None = None,
     files: Mapping[str, str | bytes] | None = None,
     flags: FlagOverrides | None = None,
-) -> Loaded:
-    """What a start with this configuration text gives."""
-    given = flags or FlagOverrides(config_file=FILE)
-    return load_options(flags=given, environ=environ or {}, read_file=reader({FILE: text, **(files or {})}))
+) -> LoadedConfig:
+    """Load configuration text as the server does at startup."""
+    overrides = flags or FlagOverrides(config_file=FILE)
+    return load_options(
+        flags=overrides, environ=environ or {}, read_file=make_file_reader({FILE: text, **(files or {})})
+    )
 
 
 def options(text: str, **more: Mapping[str, str | bytes]) -> Options:
-    """The options of this configuration text."""
+    """Load configuration text and return only the options."""
     return load(text, files=more.get("files")).options

@@ -1,4 +1,4 @@
-"""The tables in `spec/config`, and the files that their rows name."""
+"""Load the test tables in `spec/config` and generate the files they refer to."""
 
 from __future__ import annotations
 
@@ -12,24 +12,27 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.x509.oid import NameOID
 
-FOLDER = Path(__file__).resolve().parents[2] / "spec" / "config"
-RELOADS = "reload"
-TABLES = tuple(sorted(path.stem for path in FOLDER.glob("*.txt") if path.stem != RELOADS))
+SPEC_DIR = Path(__file__).resolve().parents[2] / "spec" / "config"
+RELOAD_TABLE = "reload"
+TABLES = tuple(sorted(path.stem for path in SPEC_DIR.glob("*.txt") if path.stem != RELOAD_TABLE))
 FILE = "node.conf"
 
-_SIGNS = {"⏎": "\n", "␍": "\r", "␉": "\t", "␀": "\0"}
+_ESCAPES = {"⏎": "\n", "␍": "\r", "␉": "\t", "␀": "\0"}
 _PrivateKey = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """One row. `outcome` is `valid` or the report. `agrees`: nats-server says the same; `placed`: at the same place."""
+    """A test case whose `outcome` is `valid` or an error report.
 
-    written: str
+    `same_message` and `same_position` compare it with nats-server's.
+    """
+
+    source_line: str
     text: str
     outcome: str
-    agrees: bool
-    placed: bool
+    same_message: bool
+    same_position: bool
 
     @property
     def valid(self) -> bool:
@@ -38,63 +41,67 @@ class Row:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadRow:
-    """A reload: two configurations, and the lines of the log, or why it was refused."""
+    """A reload test case: the old and new configuration, and the expected log lines or rejection reason."""
 
-    written: str
+    source_line: str
     old: str
     new: str
     lines: tuple[str, ...]
-    refused: str
+    rejection: str
 
 
 def reload_rows() -> list[ReloadRow]:
-    """The rows of the table of reloads."""
-    return [_reload_row(line) for line in _lines(RELOADS)]
+    """Return the rows of the reload table."""
+    return [_parse_reload_row(line) for line in _read_lines(RELOAD_TABLE)]
 
 
-def _reload_row(line: str) -> ReloadRow:
+def _parse_reload_row(line: str) -> ReloadRow:
     configurations, _, outcome = line.partition(" ==> ")
     old, new = (_decode("" if cell == "empty" else cell) for cell in configurations.split(" >> "))
-    _, refused, reason = outcome.rpartition("refused: ")
-    lines = () if refused or outcome == "nothing" else tuple(outcome.split("⏎"))
+    _, rejection, reason = outcome.rpartition("refused: ")
+    lines = () if rejection or outcome == "nothing" else tuple(outcome.split("⏎"))
     return ReloadRow(
-        written=line, old=old, new=new, lines=lines, refused=reason.replace("FILE:", f"{FILE}:") if refused else ""
+        source_line=line,
+        old=old,
+        new=new,
+        lines=lines,
+        rejection=reason.replace("FILE:", f"{FILE}:") if rejection else "",
     )
 
 
 def rows(table: str) -> list[Row]:
-    """The rows of a table, without its comments."""
-    return [_row(line) for line in _lines(table)]
+    """Return the rows of a table, skipping comments."""
+    return [_parse_row(line) for line in _read_lines(table)]
 
 
-def _lines(table: str) -> list[str]:
-    lines = (FOLDER / f"{table}.txt").read_text(encoding="utf-8").splitlines()
+def _read_lines(table: str) -> list[str]:
+    lines = (SPEC_DIR / f"{table}.txt").read_text(encoding="utf-8").splitlines()
     return [line for line in lines if line.strip() and not line.startswith("# ")]
 
 
-def _row(line: str) -> Row:
-    for arrow, agrees, placed in ((" ==> ", True, True), (" =~> ", True, False), (" =!> ", False, False)):
+def _parse_row(line: str) -> Row:
+    for arrow, same_message, same_position in ((" ==> ", True, True), (" =~> ", True, False), (" =!> ", False, False)):
         text, found, outcome = line.rpartition(arrow)
         if found:
             return Row(
-                written=line,
+                source_line=line,
                 text=_decode(text),
                 outcome=_decode(outcome).replace("FILE:", f"{FILE}:"),
-                agrees=agrees,
-                placed=placed,
+                same_message=same_message,
+                same_position=same_position,
             )
-    raise ValueError(f"wanted `text ==> outcome`, got {line!r}")
+    raise ValueError(f"expected `text ==> outcome`, got {line!r}")
 
 
 def _decode(cell: str) -> str:
-    for sign, char in _SIGNS.items():
-        cell = cell.replace(sign, char)
+    for symbol, char in _ESCAPES.items():
+        cell = cell.replace(symbol, char)
     return cell
 
 
 @cache
 def tls_files() -> dict[str, bytes]:
-    """Certificates and keys of several kinds under the names used in `tls.txt`, and files that are none."""
+    """Return the certificates, keys and invalid PEM files that `tls.txt` refers to, by name."""
     keys: dict[str, _PrivateKey] = {
         "ec": ec.generate_private_key(ec.SECP256R1()),
         "ec2": ec.generate_private_key(ec.SECP256R1()),
@@ -113,7 +120,7 @@ def tls_files() -> dict[str, bytes]:
 
 
 def key_pem(key: _PrivateKey, form: serialization.PrivateFormat = serialization.PrivateFormat.PKCS8) -> bytes:
-    """A private key as PEM."""
+    """Encode a private key as PEM."""
     return key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
 
 

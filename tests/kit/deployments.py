@@ -1,4 +1,4 @@
-"""Groups of servers that start together, and the configuration of a secured cluster."""
+"""Groups of servers that start together, and configuration for a secured cluster."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ROUTE_HASH = bcrypt.hashpw(ROUTE_PASSWORD.encode(), bcrypt.gensalt(4, prefix=b"2
 
 
 class Deployment:
-    """Named servers whose stores outlive a restart."""
+    """Named servers whose stores survive a restart."""
 
     def __init__(self, kind: ServerKind, folder: Path) -> None:
         self.kind = kind
@@ -29,51 +29,54 @@ class Deployment:
         self._options: dict[str, dict[str, Any]] = {}
 
     def __getitem__(self, name: str) -> Server:
-        """The server, once it serves."""
+        """Wait until the named server is ready and return it."""
         self.servers[name].wait_ready()
         return self.servers[name]
 
     def start(self, name: str, config: str, **options: Any) -> None:
-        """Starts a server without waiting for it."""
+        """Start a server without waiting for it to be ready."""
         self._options[name] = {"config": f"server_name: {name}\n{config}", **options}
         self.restart(name)
 
     def start_roles(self, roles: Iterable[str], config: str) -> None:
-        """Starts each role as a command of its own, all with the same configuration."""
+        """Start each role as a separate command, all with the same configuration."""
         listen = f"127.0.0.1:{free_ports(1)[0]}"
         for role in roles:
             self._options[role] = {"config": config, "listen": listen, "subcommand": role}
             self.restart(role)
 
     def restart(self, name: str) -> None:
-        """Kills the server if it runs, and starts it again."""
+        """Kill the server if it is running, and start it again."""
         self.kill(name)
         self.servers[name] = Server(self.kind, **self._options[name])
 
     def reload(self, name: str, config: str) -> None:
-        """Replaces the configuration file and sends SIGHUP."""
+        """Replace the configuration file and send SIGHUP."""
         self.servers[name].write_config(config)
         self.servers[name].signal(signal.SIGHUP)
 
     def kill(self, name: str) -> None:
-        """Kills all processes of the server."""
+        """Kill all of the server's processes."""
         if (server := self.servers.pop(name, None)) is not None:
             server.kill()
-            server.check_nothing_left()
+            server.assert_no_processes_left()
             server.discard()
 
     def jetstream(self, name: str, more: str = "") -> str:
-        """A jetstream block with this server's store."""
+        """Return a `jetstream` block with this server's store directory."""
         return f'jetstream {{ store_dir: "{self.folder / name}"\n{more} }}\n'
 
     def tls(self, name: str, *, host: str = "127.0.0.1") -> str:
-        """A tls block with a new certificate that is valid only for `host`."""
-        own = self.authority.issue(name, subject=[("CN", name)], ip=[host])
-        files = f'cert_file: "{own.cert_file}", key_file: "{own.key_file}", ca_file: "{self.authority.ca_file}"'
+        """Return a `tls` block with a new certificate that is valid only for `host`."""
+        certificate = self.authority.issue(name, subject=[("CN", name)], ip=[host])
+        files = (
+            f'cert_file: "{certificate.cert_file}", key_file: "{certificate.key_file}", ca_file: '
+            f'"{self.authority.ca_file}"'
+        )
         return f"tls {{ {files}, timeout: 10 }}"
 
     def secured_cluster(self, name: str, *, cluster: str, listen: str, routes: Iterable[str]) -> str:
-        """A cluster block with a per-node certificate, a hashed password and permissions."""
+        """Return a `cluster` block with a per-node certificate, a hashed password and permissions."""
         urls = ", ".join(f'"tls://route:{ROUTE_PASSWORD}@{address}"' for address in routes)
         return f"""cluster {{
             name: {cluster}, listen: "{listen}", routes: [{urls}]
@@ -84,17 +87,17 @@ class Deployment:
         """
 
     def logs(self) -> str:
-        """The end of every server's log."""
+        """Return the tail of every server's log."""
         return "\n".join(f"--- {name}\n{server.log_text()[-3000:]}" for name, server in self.servers.items())
 
 
 @contextmanager
 def deployment(kind: ServerKind, folder: Path) -> Iterator[Deployment]:
-    """An empty deployment. Its logs are printed and its servers killed afterwards."""
-    made = Deployment(kind, folder)
+    """Yield an empty deployment. On exit, print its logs and kill its servers."""
+    instance = Deployment(kind, folder)
     try:
-        yield made
+        yield instance
     finally:
-        print(made.logs())
-        for server in made.servers.values():
+        print(instance.logs())
+        for server in instance.servers.values():
             server.discard()

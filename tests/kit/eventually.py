@@ -1,4 +1,4 @@
-"""Waits for a condition with a deadline; the one place of the tests that polls."""
+"""Poll for a condition with a deadline. Tests use these helpers instead of sleeping."""
 
 from __future__ import annotations
 
@@ -13,15 +13,18 @@ import trio
 
 Value = TypeVar("Value")
 POLL_S = 0.01
-PAUSE_MAX_S = 0.25
-PATIENCE = 0.15
-"""How much longer than necessary a wait may be: who asks less often leaves the processor to those who are asked."""
+POLL_MAX_S = 0.25
+BACKOFF_FRACTION = 0.15
+"""The poll interval as a fraction of the time already waited.
+
+Backing off leaves more CPU for the servers under test.
+"""
 
 
 async def eventually(
     condition: Callable[[], Value | Awaitable[Value]], *, within_s: float = 10.0, what: str = ""
 ) -> Value:
-    """Returns the first true value of `condition` (sync or async); fails with its last value when time is up."""
+    """Return the first truthy result of `condition` (sync or async). On timeout, fail with its last result."""
     start = trio.current_time()
     while True:
         value = condition()
@@ -32,7 +35,7 @@ async def eventually(
         waited_s = trio.current_time() - start
         if waited_s > within_s:
             raise AssertionError(f"waited {within_s} s for {what or 'a condition'}, last saw {value!r}")
-        await trio.sleep(min(max(POLL_S, waited_s * PATIENCE), PAUSE_MAX_S))
+        await trio.sleep(min(max(POLL_S, waited_s * BACKOFF_FRACTION), POLL_MAX_S))
 
 
 async def eventually_in_asyncio(condition: Callable[[], Awaitable[Value]], *, within_s: float) -> Value:
@@ -41,7 +44,7 @@ async def eventually_in_asyncio(condition: Callable[[], Awaitable[Value]], *, wi
     while not (value := await condition()):
         waited_s = time.monotonic() - start
         assert waited_s < within_s, f"waited {within_s} s for {condition.__qualname__}, last saw {value!r}"
-        await asyncio.sleep(min(max(POLL_S, waited_s * PATIENCE), PAUSE_MAX_S))
+        await asyncio.sleep(min(max(POLL_S, waited_s * BACKOFF_FRACTION), POLL_MAX_S))
     return value
 
 
@@ -50,20 +53,20 @@ def eventually_blocking(condition: Callable[[], Value], *, within_s: float = 60.
     start = time.monotonic()
     while not (value := condition()):
         assert time.monotonic() - start < within_s, f"waited {within_s} s for {what or 'a condition'}"
-        time.sleep(PAUSE_MAX_S)
+        time.sleep(POLL_MAX_S)
     return value
 
 
-async def paced(per_second: float) -> AsyncIterator[int]:
-    """Counts from 1 at no more than this rate, for a steady load under asyncio."""
+async def rate_limited_count(per_second: float) -> AsyncIterator[int]:
+    """Count from 1 at no more than the given rate, to generate steady load under asyncio."""
     for number in itertools.count(1):
         yield number
         await asyncio.sleep(1 / per_second)
 
 
-async def holds(condition: Callable[[], Awaitable[bool]], *, for_s: float, what: str = "") -> None:
-    """Fails as soon as `condition` does not hold; returns when it held for so long."""
+async def consistently(condition: Callable[[], Awaitable[bool]], *, for_s: float, what: str = "") -> None:
+    """Assert that `condition` stays true for `for_s` seconds."""
     deadline = trio.current_time() + for_s
     while trio.current_time() < deadline:
-        assert await condition(), what or "a condition does not hold any more"
+        assert await condition(), what or "the condition became false"
         await trio.sleep(10 * POLL_S)

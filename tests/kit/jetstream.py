@@ -1,4 +1,4 @@
-"""Requests about streams over a raw connection, and the tables of them in `spec/jetstream`."""
+"""A JetStream client over a raw connection, and the request tables in `spec/jetstream`."""
 
 from __future__ import annotations
 
@@ -13,65 +13,68 @@ from typing import Any
 import trio
 
 from tests.kit.eventually import eventually
-from tests.kit.rawclient import EXPECT_S, Message, RawClient, raw_client
+from tests.kit.raw_client import EXPECT_TIMEOUT_S, Message, RawClient, raw_client
 from tests.kit.servers import Server
 
-FOLDER = Path(__file__).resolve().parents[2] / "spec" / "jetstream"
-SILENT = "~ "
+SPEC_DIR = Path(__file__).resolve().parents[2] / "spec" / "jetstream"
+NO_REPLY_PREFIX = "~ "
 HEADERS_END = "␍"
 JETSTREAM = "jetstream { store_dir: $FOLDER/js }\nserver_name: n1\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """A request of a table. `silent`: nobody answers it."""
+    """One request from a table. `no_reply` means that no response is expected."""
 
-    written: str
+    source_line: str
     subject: str
     headers: bytes
     body: bytes
-    silent: bool
+    no_reply: bool
 
 
 def rows(table: str) -> list[Row]:
-    """The requests of a table, in order."""
-    lines = (FOLDER / f"{table}.txt").read_text(encoding="utf-8").splitlines()
-    return [_row(line) for line in lines if line and not line.startswith("# ")]
+    """Return the requests of a table, in order."""
+    lines = (SPEC_DIR / f"{table}.txt").read_text(encoding="utf-8").splitlines()
+    return [_parse_row(line) for line in lines if line and not line.startswith("# ")]
 
 
-def _row(line: str) -> Row:
-    subject, _, rest = line.removeprefix(SILENT).partition(" ")
+def _parse_row(line: str) -> Row:
+    subject, _, rest = line.removeprefix(NO_REPLY_PREFIX).partition(" ")
     fields, found, body = rest.partition(HEADERS_END)
     headers = header_block(*(field.strip() for field in fields.split(";"))) if found else b""
     return Row(
-        written=line, subject=subject, headers=headers, body=(body.removeprefix(" ") if found else rest).encode(),
-        silent=line.startswith(SILENT),
-    )  # fmt: skip
+        source_line=line,
+        subject=subject,
+        headers=headers,
+        body=(body.removeprefix(" ") if found else rest).encode(),
+        no_reply=line.startswith(NO_REPLY_PREFIX),
+    )
 
 
 def header_block(*fields: str) -> bytes:
-    """A header block with these fields."""
+    """Encode header lines as a NATS header block."""
     return "\r\n".join(("NATS/1.0", *fields, "", "")).encode()
 
 
-class Asker:
-    """Asks over one connection, one thing at a time."""
+class JetStreamClient:
+    """Sends JetStream requests over one connection, one at a time."""
 
     def __init__(self, client: RawClient) -> None:
         self.client = client
         self._inbox = ""
-        self._numbers = itertools.count(1)
+        self._request_ids = itertools.count(1)
 
-    async def open(self) -> Asker:
-        """Listens for answers."""
-        # Requests outlive those who made them: each client of each server has an inbox of its own.
+    async def open(self) -> JetStreamClient:
+        """Subscribe to the reply inbox."""
+        # Requests can outlive their client, so the inbox is unique per server and client.
         self._inbox = f"_INBOX.{self.client.info['server_id']}.{self.client.info['client_id']}"
         await self.client.subscribe(f"{self._inbox}.>", sid="js")
         return self
 
     async def send(self, subject: str, body: bytes = b"", *, headers: bytes = b"") -> str:
-        """Sends a request; where its answer comes."""
-        reply = f"{self._inbox}.{next(self._numbers)}"
+        """Send a request and return its reply subject."""
+        reply = f"{self._inbox}.{next(self._request_ids)}"
         if headers:
             line = f"HPUB {subject} {reply} {len(headers)} {len(headers) + len(body)}"
         else:
@@ -79,115 +82,117 @@ class Asker:
         await self.client.send(f"{line}\r\n".encode() + headers + body + b"\r\n")
         return reply
 
-    async def ask(self, subject: str, body: bytes = b"", *, headers: bytes = b"") -> Message:
-        """The answer to a request, which must be the next message."""
+    async def request(self, subject: str, body: bytes = b"", *, headers: bytes = b"") -> Message:
+        """Send a request and return the response, which must be the next message."""
         reply = await self.send(subject, body, headers=headers)
         message = await self.client.expect_message()
-        assert message.subject == reply, f"wanted the answer to {subject}, got {message.subject}: {message.payload!r}"
+        assert message.subject == reply, (
+            f"expected the response to {subject}, got {message.subject}: {message.payload!r}"
+        )
         return message
 
-    async def ask_in_vain(self, subject: str, body: bytes = b"", *, headers: bytes = b"") -> None:
-        """Nobody answers: the answer to a question that is asked afterwards comes first."""
+    async def expect_no_reply(self, subject: str, body: bytes = b"", *, headers: bytes = b"") -> None:
+        """Assert that a request gets no response, by checking that the response to a later request arrives first."""
         await self.send(subject, body, headers=headers)
-        await self.ask("$JS.API.INFO")
+        await self.request("$JS.API.INFO")
 
-    async def api(self, call: str, **members: Any) -> dict[str, Any]:
-        """The answer to a request below `$JS.API.`, which must not be an error."""
-        answer = await self.answer(call, **members)
-        assert "error" not in answer, f"{call} was refused: {answer['error']}"
-        return answer
+    async def api(self, call: str, **params: Any) -> dict[str, Any]:
+        """Call `$JS.API.<call>` and return the response, which must not be an error."""
+        response = await self.api_unchecked(call, **params)
+        assert "error" not in response, f"{call} failed: {response['error']}"
+        return response
 
-    async def refused(self, call: str, err_code: int, **members: Any) -> str:
-        """Why a request was refused, which must be for this reason."""
-        answer = await self.answer(call, **members)
-        error = answer.get("error", {})
-        assert error.get("err_code") == err_code, f"wanted {call} to be refused with {err_code}, got {answer}"
+    async def expect_api_error(self, call: str, err_code: int, **params: Any) -> str:
+        """Assert that an API call fails with `err_code`, and return the error description."""
+        response = await self.api_unchecked(call, **params)
+        error = response.get("error", {})
+        assert error.get("err_code") == err_code, f"expected {call} to fail with {err_code}, got {response}"
         return str(error["description"])
 
-    async def answer(self, call: str, **members: Any) -> dict[str, Any]:
-        """The answer to a request below `$JS.API.`, whatever it is."""
-        body = json.dumps(members).encode() if members else b""
-        answer: dict[str, Any] = (await self.ask(f"$JS.API.{call}", body)).json()
-        return answer
+    async def api_unchecked(self, call: str, **params: Any) -> dict[str, Any]:
+        """Call `$JS.API.<call>` and return the response, even if it is an error."""
+        body = json.dumps(params).encode() if params else b""
+        response: dict[str, Any] = (await self.request(f"$JS.API.{call}", body)).json()
+        return response
 
-    async def try_api(self, call: str, *, within_s: float = 5.0, domain: str = "", **members: Any) -> dict[str, Any]:
-        """The answer to a request that may get none, or an error: empty then."""
-        body = json.dumps(members).encode() if members else b""
+    async def try_api(self, call: str, *, within_s: float = 5.0, domain: str = "", **params: Any) -> dict[str, Any]:
+        """Call the API and return the response, or an empty dict on error or timeout."""
+        body = json.dumps(params).encode() if params else b""
         reply = await self.send(f"$JS.{domain}.API.{call}" if domain else f"$JS.API.{call}", body)
         with trio.move_on_after(within_s):
             while True:
                 message = await self.client.expect_message(within_s=within_s)
                 if message.subject == reply:
-                    answer: dict[str, Any] = message.json() if message.payload else {}
-                    return {} if "error" in answer else answer
+                    response: dict[str, Any] = message.json() if message.payload else {}
+                    return {} if "error" in response else response
         return {}
 
-    async def is_served(self, *, domain: str = "") -> bool:
-        """Whether somebody answers for streams."""
+    async def is_available(self, *, domain: str = "") -> bool:
+        """Return whether the JetStream API responds."""
         return bool(await self.try_api("INFO", within_s=1.0, domain=domain))
 
-    async def stream(self, name: str, **config: Any) -> dict[str, Any]:
-        """Makes a stream that holds `NAME.>`, unless told otherwise."""
+    async def create_stream(self, name: str, **config: Any) -> dict[str, Any]:
+        """Create a stream, by default with the subjects `<name>.>`."""
         return await self.api(f"STREAM.CREATE.{name}", **{"name": name, "subjects": [f"{name}.>"], **config})
 
-    async def consumer(self, stream: str, name: str, **config: Any) -> dict[str, Any]:
-        """Makes a lasting consumer that wants acknowledgements, unless told otherwise."""
+    async def create_consumer(self, stream: str, name: str, **config: Any) -> dict[str, Any]:
+        """Create a consumer, by default durable with explicit acks."""
         config = {"durable_name": name, "ack_policy": "explicit", **config}
         return await self.api(f"CONSUMER.CREATE.{stream}.{name}", stream_name=stream, config=config)
 
     async def state(self, stream: str) -> dict[str, Any]:
-        """What a stream holds."""
+        """Return the stream's state."""
         state: dict[str, Any] = (await self.api(f"STREAM.INFO.{stream}"))["state"]
         return state
 
-    async def until_stored(self, stream: str, count: int, *, within_s: float = 30.0) -> None:
-        """Waits until a stream has exactly this many messages."""
+    async def wait_for_messages(self, stream: str, count: int, *, within_s: float = 30.0) -> None:
+        """Wait until a stream has exactly `count` messages."""
 
         async def is_stored() -> bool:
             return (await self.try_api(f"STREAM.INFO.{stream}", within_s=1)).get("state", {}).get("messages") == count
 
         await eventually(is_stored, within_s=within_s, what=f"{count} messages in {stream}")
 
-    async def until_created(self, name: str, **config: Any) -> None:
-        """Creates a stream as soon as the cluster has enough nodes for it."""
+    async def create_stream_when_ready(self, name: str, **config: Any) -> None:
+        """Create a stream, retrying until the cluster has enough nodes for it."""
         config = {"name": name, "subjects": [f"{name}.>"], **config}
         await eventually(lambda: self.try_api(f"STREAM.CREATE.{name}", **config), within_s=30, what=f"stream {name}")
 
     async def publish(self, subject: str, payload: bytes = b"x", *fields: str) -> dict[str, Any]:
-        """The acknowledgement of a message."""
+        """Publish a message and return the PubAck."""
         headers = header_block(*fields) if fields else b""
-        answer: dict[str, Any] = (await self.ask(subject, payload, headers=headers)).json()
-        return answer
+        response: dict[str, Any] = (await self.request(subject, payload, headers=headers)).json()
+        return response
 
     async def pull(self, stream: str, consumer: str, body: Any = "") -> None:
-        """Asks for messages; they are the next ones to come."""
+        """Send a pull request without waiting for the messages."""
         text = body if isinstance(body, str) else json.dumps(body)
         await self.send(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}", text.encode())
 
-    async def received(self) -> Message:
-        """The next message, which must be one of a stream: it has a reply subject."""
+    async def next_delivery(self) -> Message:
+        """Return the next message, which must be a consumer delivery with an ack subject."""
         message = await self.client.expect_message()
-        assert message.reply.startswith("$JS.ACK."), f"wanted a message of a stream, got {message.header!r}"
+        assert message.reply.startswith("$JS.ACK."), f"expected a consumer delivery, got {message.header!r}"
         return message
 
-    async def status(self) -> str:
-        """The next message, which must be about a request: what its first line says."""
+    async def next_status(self) -> str:
+        """Return the status line of the next message, which must be a status message."""
         message = await self.client.expect_message()
-        assert message.header.startswith(b"NATS/1.0 "), f"wanted a status, got {message.payload!r}"
+        assert message.header.startswith(b"NATS/1.0 "), f"expected a status message, got {message.payload!r}"
         return message.header.split(b"\r\n")[0].removeprefix(b"NATS/1.0 ").decode()
 
-    async def ack(self, message: Message, form: bytes = b"+ACK") -> None:
-        """Acknowledges a message and waits until that is settled."""
-        assert (await self.ask(message.reply, form)).payload == b""
+    async def ack(self, message: Message, ack_type: bytes = b"+ACK") -> None:
+        """Acknowledge a message and wait for the server's confirmation."""
+        assert (await self.request(message.reply, ack_type)).payload == b""
 
 
-class PatientAsker(Asker):
-    """Asks a cluster, where a request may be answered late or twice when another node takes the lead."""
+class ClusterJetStreamClient(JetStreamClient):
+    """A client that tolerates the late or duplicate responses that a leader change can cause."""
 
-    async def ask(
-        self, subject: str, body: bytes = b"", *, headers: bytes = b"", within_s: float = EXPECT_S
-    ) -> Message:  # fmt: skip
-        """The answer to a request; what comes for earlier ones is left aside."""
+    async def request(
+        self, subject: str, body: bytes = b"", *, headers: bytes = b"", within_s: float = EXPECT_TIMEOUT_S
+    ) -> Message:
+        """Send a request and return its response, skipping responses to earlier requests."""
         reply = await self.send(subject, body, headers=headers)
         while (message := await self.client.expect_message(within_s=within_s)).subject != reply:
             pass
@@ -195,8 +200,8 @@ class PatientAsker(Asker):
 
 
 @asynccontextmanager
-async def asker_at(server: Server, user: str = "") -> AsyncIterator[Asker]:
-    """A client of a server. The password of `user` is the user name."""
+async def jetstream_client(server: Server, user: str = "") -> AsyncIterator[JetStreamClient]:
+    """Connect a JetStream client to a server. The password is the same as the user name."""
     async with raw_client(server) as client:
         await client.connect(headers=True, no_responders=True, **({"user": user, "pass": user} if user else {}))
-        yield await PatientAsker(client).open()
+        yield await ClusterJetStreamClient(client).open()

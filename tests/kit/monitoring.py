@@ -1,4 +1,4 @@
-"""Asks a server's monitoring port, over a connection of its own for each request."""
+"""An HTTP client for the monitoring port that opens a new connection per request."""
 
 from __future__ import annotations
 
@@ -10,39 +10,39 @@ from typing import Any
 
 import httpx
 
-from services.monitor.fleet import Member, Told
+from services.monitor.system.client import ServerRef, ServerReply
 from tests.kit.servers import Server, ServerKind
 
-ASK_S = 10.0
-HELD_UP = 'after 1ms: "'
-"""How the text ends with which a nats-server that was held up for a millisecond says that nothing of it is not ready."""
+REQUEST_TIMEOUT_S = 10.0
+SPURIOUS_NOT_READY = 'after 1ms: "'
+"""The end of the spurious "not ready" error that nats-server returns if its health check is delayed by a millisecond."""
 
 
-def told_data(server: Member, data: Any) -> Told:
-    """What the monitor hears of a server that answers."""
-    return Told(server=server, text=json.dumps(data).encode())
+def make_reply(server: ServerRef, data: Any) -> ServerReply:
+    """Build a successful `ServerReply` that carries `data`."""
+    return ServerReply(server=server, raw_json=json.dumps(data).encode())
 
 
 @dataclass(frozen=True)
 class Page:
-    """What came back."""
+    """An HTTP response."""
 
     status: int
     headers: Mapping[str, str]
     text: str
 
     def json(self) -> Any:
-        """The body read as JSON."""
+        """Decode the body as JSON."""
         return json.loads(self.text)
 
 
 async def get(server: Server, path: str, *, method: str = "GET", tls: ssl.SSLContext | None = None) -> Page:
-    """Asks for a path as it is, without following redirects."""
+    """Request a path verbatim, without following redirects."""
     scheme = "http" if tls is None else "https"
     url = httpx.URL(f"{scheme}://127.0.0.1:{server.monitor_port}", raw_path=path.encode())
-    # Without TLS no store of certificates is read, which would take longer than the answer.
-    async with httpx.AsyncClient(verify=tls or False, timeout=ASK_S) as client:
-        answer = await client.request(method, url)
-        while server.kind is ServerKind.REAL and HELD_UP in answer.text:
-            answer = await client.request(method, url)
-        return Page(answer.status_code, answer.headers, answer.text)
+    # Without TLS, skip loading the CA store, which takes longer than the request.
+    async with httpx.AsyncClient(verify=tls or False, timeout=REQUEST_TIMEOUT_S) as client:
+        response = await client.request(method, url)
+        while server.kind is ServerKind.NATS_SERVER and SPURIOUS_NOT_READY in response.text:
+            response = await client.request(method, url)
+        return Page(response.status_code, response.headers, response.text)

@@ -1,4 +1,4 @@
-"""Ports for servers that have to be told where they listen, or that come back to one address."""
+"""Allocate ports for servers whose address must be known in advance or stay the same across restarts."""
 
 from __future__ import annotations
 
@@ -6,20 +6,20 @@ import random
 import socket
 
 PORTS = range(15_000, 32_000)
-"""Below those that the system gives away: outgoing connections never take one that is about to be used."""
-_chance = random.SystemRandom()
+"""Below the ephemeral range, so that an outgoing connection cannot take a port that is about to be used."""
+_rng = random.SystemRandom()
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody uses, each another one."""
-    found: list[int] = []
-    while len(found) < count:
-        port = _chance.choice(PORTS)
+    """Return `count` distinct unused ports."""
+    ports: list[int] = []
+    while len(ports) < count:
+        port = _rng.choice(PORTS)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
             except OSError:
                 continue
-        if port not in found:
-            found.append(port)
-    return found
+        if port not in ports:
+            ports.append(port)
+    return ports

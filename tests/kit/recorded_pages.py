@@ -1,4 +1,4 @@
-"""The recorded monitoring pages of the real server, in `tests/golden/monitoring`."""
+"""Monitoring responses recorded from nats-server, stored in `tests/golden/monitoring`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import json
 from pathlib import Path
 from typing import Any
 
-FOLDER = Path(__file__).resolve().parents[1] / "golden" / "monitoring"
+GOLDEN_DIR = Path(__file__).resolve().parents[1] / "golden" / "monitoring"
 
 
-def recorded_page(name: str) -> Any:
-    """A page read as JSON."""
-    return json.loads((FOLDER / f"{name}.json").read_text(encoding="utf-8"))
+def load_recorded_page(name: str) -> Any:
+    """Load a recorded response as JSON."""
+    return json.loads((GOLDEN_DIR / f"{name}.json").read_text(encoding="utf-8"))

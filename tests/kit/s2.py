@@ -1,4 +1,6 @@
-"""S2 for tests, written apart from the engine's: packs without compression, reads everything (reference: 2.8)."""
+"""An S2 implementation independent of the engine's: a full decoder, and an encoder that writes only uncompressed
+chunks.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +11,7 @@ SNAPPY_IDENTIFIER: Final = b"\xff\x06\x00\x00sNaPpY"
 _POLYNOMIAL: Final = 0x82F63B78
 
 
-def _table() -> tuple[int, ...]:
+def _build_crc_table() -> tuple[int, ...]:
     table = []
     for crc in range(256):
         for _ in range(8):
@@ -18,11 +20,11 @@ def _table() -> tuple[int, ...]:
     return tuple(table)
 
 
-_CRC: Final = _table()
+_CRC: Final = _build_crc_table()
 
 
 def checksum(data: bytes) -> bytes:
-    """The masked CRC-32C of some bytes, as it stands in chunks."""
+    """Return the masked CRC-32C used in chunk headers."""
     crc = 0xFFFFFFFF
     for byte in data:
         crc = crc >> 8 ^ _CRC[(crc ^ byte) & 0xFF]
@@ -31,88 +33,88 @@ def checksum(data: bytes) -> bytes:
 
 
 def chunk(kind: int, body: bytes) -> bytes:
-    """One chunk."""
+    """Encode one chunk."""
     return bytes([kind]) + len(body).to_bytes(3, "little") + body
 
 
-def pack_plain(data: bytes, *, identifier: bytes = IDENTIFIER) -> bytes:
-    """A stream without compression."""
+def encode_uncompressed(data: bytes, *, identifier: bytes = IDENTIFIER) -> bytes:
+    """Encode `data` as a stream with one uncompressed chunk."""
     return identifier + chunk(1, checksum(data) + data)
 
 
 class StreamReader:
-    """Reads streams; `kinds` are the types of all chunks so far, `packed_bytes` the size of them all."""
+    """An S2 stream decoder. `kinds` records the type of each chunk, and `compressed_bytes` the total input size."""
 
     def __init__(self) -> None:
-        self._waiting = b""
+        self._buffer = b""
         self.kinds: list[int] = []
-        self.packed_bytes = 0
+        self.compressed_bytes = 0
 
     def read(self, received: bytes) -> bytes:
-        """The bytes that whole chunks stand for; asserts that they are sound."""
-        self._waiting += received
-        self.packed_bytes += len(received)
+        """Validate and decode all complete chunks received so far."""
+        self._buffer += received
+        self.compressed_bytes += len(received)
         plain = b""
-        while len(self._waiting) >= 4:
-            kind, size = self._waiting[0], int.from_bytes(self._waiting[1:4], "little")
-            if len(self._waiting) < 4 + size:
+        while len(self._buffer) >= 4:
+            kind, size = self._buffer[0], int.from_bytes(self._buffer[1:4], "little")
+            if len(self._buffer) < 4 + size:
                 break
-            body, self._waiting = self._waiting[4 : 4 + size], self._waiting[4 + size :]
-            assert self.kinds or kind == 0xFF, "a stream starts with its identifier"
+            body, self._buffer = self._buffer[4 : 4 + size], self._buffer[4 + size :]
+            assert self.kinds or kind == 0xFF, "missing stream identifier"
             self.kinds.append(kind)
             if kind == 0xFF:
                 assert body in (b"S2sTwO", b"sNaPpY"), body
             elif kind in (0, 1):
-                data = read_block(body[4:]) if kind == 0 else body[4:]
-                assert checksum(data) == body[:4], "the checksum is wrong"
+                data = decode_block(body[4:]) if kind == 0 else body[4:]
+                assert checksum(data) == body[:4], "checksum mismatch"
                 plain += data
             else:
                 assert kind >= 0x80, f"unknown chunk {kind}"
         return plain
 
 
-def read_block(block: bytes) -> bytes:
-    """What an S2 block stands for."""
-    size = at = 0
+def decode_block(block: bytes) -> bytes:
+    """Decompress an S2 block."""
+    size = pos = 0
     while True:
-        size |= (block[at] & 0x7F) << 7 * at
-        at += 1
-        if block[at - 1] < 0x80:
+        size |= (block[pos] & 0x7F) << 7 * pos
+        pos += 1
+        if block[pos - 1] < 0x80:
             break
     plain, offset = bytearray(), 0
-    while at < len(block):
-        tag = block[at]
+    while pos < len(block):
+        tag = block[pos]
         if tag & 3 == 0:
-            at, length = _literal_length(block, at)
-            plain += block[at : at + length]
-            at += length
+            pos, length = _literal_length(block, pos)
+            plain += block[pos : pos + length]
+            pos += length
             continue
-        at, length, offset = _copy(block, at, offset)
-        assert 0 < offset <= len(plain), "a copy from before the block"
+        pos, length, offset = _decode_copy(block, pos, offset)
+        assert 0 < offset <= len(plain), "copy offset is outside the block"
         for _ in range(length):
             plain.append(plain[-offset])
     assert len(plain) == size, f"{len(plain)} bytes instead of {size}"
     return bytes(plain)
 
 
-def _literal_length(block: bytes, at: int) -> tuple[int, int]:
-    short = block[at] >> 2
+def _literal_length(block: bytes, pos: int) -> tuple[int, int]:
+    short = block[pos] >> 2
     if short < 60:
-        return at + 1, short + 1
-    end = at + 1 + short - 59
-    return end, int.from_bytes(block[at + 1 : end], "little") + 1
+        return pos + 1, short + 1
+    end = pos + 1 + short - 59
+    return end, int.from_bytes(block[pos + 1 : end], "little") + 1
 
 
-def _copy(block: bytes, at: int, offset: int) -> tuple[int, int, int]:
-    """Position behind a copy, its length and its offset; `offset` is that of the copy before."""
-    tag = block[at]
+def _decode_copy(block: bytes, pos: int, offset: int) -> tuple[int, int, int]:
+    """Decode a copy operation into (next position, length, offset). `offset` is that of the previous copy."""
+    tag = block[pos]
     if tag & 3 > 1:
-        end = at + (3 if tag & 3 == 2 else 5)
-        return end, (tag >> 2) + 1, int.from_bytes(block[at + 1 : end], "little")
-    short, near = tag >> 2 & 7, (tag & 0xE0) << 3 | block[at + 1]
+        end = pos + (3 if tag & 3 == 2 else 5)
+        return end, (tag >> 2) + 1, int.from_bytes(block[pos + 1 : end], "little")
+    short, near = tag >> 2 & 7, (tag & 0xE0) << 3 | block[pos + 1]
     if near:
-        return at + 2, short + 4, near
+        return pos + 2, short + 4, near
     if short < 5:
-        return at + 2, short + 4, offset
-    end = at + 2 + short - 4
-    return end, int.from_bytes(block[at + 2 : end], "little") + (8, 260, 65_540)[short - 5], offset
+        return pos + 2, short + 4, offset
+    end = pos + 2 + short - 4
+    return end, int.from_bytes(block[pos + 2 : end], "little") + (8, 260, 65_540)[short - 5], offset

@@ -1,8 +1,8 @@
-"""Starts a server under test, real or ours, and proves that nothing of it is left afterwards.
+"""Start a server under test (natsfleet or nats-server) and verify that it leaves no processes behind.
 
-Both kinds are started the same way: a configuration file, flags, free ports, and a ports file that says which ports
-they got. A server that does not come up fails the test with its whole log. Each server has a session of its own, by which
-all its processes are found; they are terminated by process id.
+Both kinds are started with a configuration file, flags and free ports, and report their ports in a ports file. If a
+server fails to start, the test fails with its full log. Each server runs in its own session, which is used to find its
+processes; they are killed by pid.
 """
 
 from __future__ import annotations
@@ -26,64 +26,65 @@ import trio
 
 from tests.kit.warm_starts import REPOSITORY, warm_starts
 
-START_S = 20.0
-STOP_S = 10.0
+START_TIMEOUT_S = 20.0
+STOP_TIMEOUT_S = 10.0
 POLL_S = 0.003
 FREE_PORT = "127.0.0.1:-1"
 
 
-class ServerFailed(AssertionError):
-    """A server did not start, did not stop, or left something behind; the message carries its log."""
+class ServerError(AssertionError):
+    """A server failed to start or stop, or leaked processes. The message includes its log."""
 
 
 class ServerKind(Enum):
     """Which server a test runs against."""
 
-    REAL = "real"
-    OURS = "ours"
+    NATS_SERVER = "real"
+    NATSFLEET = "ours"
 
     def command(self) -> list[str]:
-        """The words before the first flag."""
+        """Return the command that starts this kind of server, without flags."""
         match self:
-            case ServerKind.REAL:
-                return [find_real_server()]
-            case ServerKind.OURS:
-                return [find_command(), "server"]
+            case ServerKind.NATS_SERVER:
+                return [find_nats_server()]
+            case ServerKind.NATSFLEET:
+                return [find_natsfleet(), "server"]
 
 
-def find_command() -> str:
-    """The command `natsfleet` that `make build` puts beside the interpreter."""
+def find_natsfleet() -> str:
+    """Return the path of the `natsfleet` executable that `make build` installs next to the interpreter."""
     command = Path(sys.executable).with_name("natsfleet")
     if not command.exists():
-        raise ServerFailed(f"wanted the command {command}; `make build` writes it")
+        raise ServerError(f"{command} not found; run `make build`")
     return str(command)
 
 
-def find_real_server() -> str:
-    """The nats-server binary on PATH or beside the running interpreter; a missing one is an error, never a skip."""
-    beside = Path(sys.executable).with_name("nats-server")
-    found = shutil.which("nats-server") or (str(beside) if beside.exists() else None)
+def find_nats_server() -> str:
+    """Find nats-server on PATH or next to the interpreter.
+
+    If it is missing, the test fails instead of being skipped.
+    """
+    venv_binary = Path(sys.executable).with_name("nats-server")
+    found = shutil.which("nats-server") or (str(venv_binary) if venv_binary.exists() else None)
     if found is None:
-        raise ServerFailed(
-            "wanted a nats-server binary on PATH or beside the interpreter; tests/interop/install gets it"
-        )
+        raise ServerError("nats-server not found on PATH or next to the interpreter; run tests/interop/install")
     return found
 
 
-def within(network: str) -> list[str]:
-    """What runs a command in a network namespace."""
+def netns_prefix(network: str) -> list[str]:
+    """Return the command prefix for running in a network namespace, if one is given."""
     return ["ip", "netns", "exec", network] if network else []
 
 
 def server_environment() -> dict[str, str]:
-    """The environment of a started server: ours, plus what makes `-m services...` importable from any directory."""
+    """Return the current environment without `NATS*` variables and with the repository on PYTHONPATH."""
     environment = {key: value for key, value in os.environ.items() if not key.startswith("NATS")}
     environment["PYTHONPATH"] = str(REPOSITORY)
     return environment
 
 
 class Server:
-    """One running server process with its ports, log and signals. Blocking; `running_server` is the async door."""
+    """A server process with its ports and log. Methods block; async tests use `running_server`."""
 
     def __init__(
         self,
@@ -102,7 +103,7 @@ class Server:
     ) -> None:
         self.kind = kind
         self.host = listen.rpartition(":")[0]
-        """Where clients reach it."""
+        """The host that clients connect to."""
         self.folder = Path(tempfile.mkdtemp(prefix=f"natsfleet-{kind.value}-"))
         self.config_path = self.folder / "server.conf"
         self._log_path = self.folder / "stderr.log"
@@ -114,32 +115,38 @@ class Server:
         self.write_config(config)
         flags = ["-c", str(self.config_path), "--ports_file_dir", str(self.folder), *args]
         environment = server_environment() | dict(more_environment or {})
-        # What is loaded before the program has to come with the program.
-        is_warm = kind is ServerKind.OURS and "LD_PRELOAD" not in environment and not wrapper
+        # LD_PRELOAD and wrappers need a real exec, so they cannot use the fork server.
+        use_fork_server = kind is ServerKind.NATSFLEET and "LD_PRELOAD" not in environment and not wrapper
         self._process = (
             warm_starts().start(
                 subcommand, *flags, environment=environment, cwd=REPOSITORY, output=self._log_path, network=network
             )
-            if is_warm
-            else self._executed(
-                [*within(network), *wrapper, *([executable] if executable else kind.command()), *flags], environment
+            if use_fork_server
+            else self._spawn(
+                [*netns_prefix(network), *wrapper, *([executable] if executable else kind.command()), *flags],
+                environment,
             )
         )
 
-    def _executed(self, command: list[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:
+    def _spawn(self, command: list[str], environment: dict[str, str]) -> subprocess.Popen[bytes]:
         with self._log_path.open("wb") as log:
             return subprocess.Popen(
-                command, cwd=self.folder, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
+                command,
+                cwd=self.folder,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
                 start_new_session=True,
-            )  # fmt: skip
+            )
 
     def write_config(self, config: str) -> None:
-        """Replaces the configuration file (for a reload); the test's own folder is available as `$FOLDER`."""
+        """Replace the configuration file, for example before a reload. `$FOLDER` expands to the server's directory."""
         self.config_path.write_text(self.fixed_lines + config.replace("$FOLDER", str(self.folder)))
 
     @property
     def pid(self) -> int:
-        """The process that was started: the one that signals go to."""
+        """The pid of the main process, which receives signals."""
         return self._process.pid
 
     @property
@@ -158,36 +165,38 @@ class Server:
         return self.port("monitoring")
 
     def port(self, listener: str) -> int:
-        """The port of one listener, by its name in the ports file."""
+        """Return a listener's port, by its name in the ports file."""
         if listener not in self._ports:
-            raise ServerFailed(f"the ports file names no {listener!r} listener: {self._ports}")
+            raise ServerError(f"the ports file has no {listener!r} listener: {self._ports}")
         port = urlsplit(self._ports[listener][0]).port
         if port is None:
-            raise ServerFailed(f"no port in {self._ports[listener]}")
+            raise ServerError(f"no port in {self._ports[listener]}")
         return port
 
     def log_text(self) -> str:
-        """Everything the server wrote to stdout and stderr so far."""
+        """Return everything that the server has written to stdout and stderr."""
         return self._log_path.read_text(errors="replace")
 
     def is_running(self) -> bool:
-        """Whether the started process still lives."""
+        """Return whether the main process is still running."""
         return self._process.poll() is None
 
-    def signal(self, number: int) -> None:
-        """Sends a signal to the started process, and to it alone."""
-        self._process.send_signal(number)
+    def signal(self, signum: int) -> None:
+        """Send a signal to the main process only."""
+        self._process.send_signal(signum)
 
     def wait_ready(self) -> None:
-        """Waits for the ports file, which a server writes when it serves."""
-        deadline = time.monotonic() + START_S
+        """Wait for the ports file, which the server writes once it is ready."""
+        deadline = time.monotonic() + START_TIMEOUT_S
         while not self._ports:
             if not self.is_running():
-                raise ServerFailed(
+                raise ServerError(
                     f"{self.kind.value} server exited with {self._process.returncode}:\n{self.log_text()}"
                 )
             if time.monotonic() > deadline:
-                raise ServerFailed(f"{self.kind.value} server wrote no ports file in {START_S} s:\n{self.log_text()}")
+                raise ServerError(
+                    f"{self.kind.value} server wrote no ports file in {START_TIMEOUT_S} s:\n{self.log_text()}"
+                )
             self._read_ports_file()
             time.sleep(POLL_S)
 
@@ -198,64 +207,64 @@ class Server:
             except ValueError:  # still being written
                 self._ports = {}
 
-    def wait_exit(self, *, within_s: float = STOP_S) -> int:
-        """Waits for the started process to exit by itself and returns its exit code."""
+    def wait_exit(self, *, within_s: float = STOP_TIMEOUT_S) -> int:
+        """Wait for the main process to exit and return its exit code."""
         try:
             return self._process.wait(within_s)
         except subprocess.TimeoutExpired:
-            raise ServerFailed(f"{self.kind.value} server did not exit in {within_s} s:\n{self.log_text()}") from None
+            raise ServerError(f"{self.kind.value} server did not exit in {within_s} s:\n{self.log_text()}") from None
 
     def stop(self) -> None:
-        """Terminates the server, verifies that none of its processes is left, and removes its folder."""
+        """Terminate the server, verify that none of its processes remain, and remove its directory."""
         try:
             if self.is_running():
                 self.signal(signal.SIGTERM)
             self.wait_exit()
-            self.check_nothing_left()
+            self.assert_no_processes_left()
         finally:
             self.discard()
 
     def kill(self) -> None:
-        """Kills all processes of the server at once."""
+        """Send SIGKILL to all of the server's processes."""
         for pid in self.descendants():
-            with suppress(ProcessLookupError):  # it went with another one
+            with suppress(ProcessLookupError):  # already exited with its parent
                 os.kill(pid, signal.SIGKILL)
 
     def discard(self) -> None:
-        """Kills whatever is left, without asking, and removes the folder."""
+        """Kill any remaining processes and remove the server's directory."""
         self.kill()
         if self._process.poll() is None:
             self._process.wait()
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def check_nothing_left(self, *, within_s: float = STOP_S) -> None:
-        """Fails unless every process that descends from this server is gone."""
+    def assert_no_processes_left(self, *, within_s: float = STOP_TIMEOUT_S) -> None:
+        """Fail unless all of the server's processes exit within the timeout."""
         deadline = time.monotonic() + within_s
-        while left := self.descendants():
+        while remaining := self.descendants():
             if time.monotonic() > deadline:
-                raise ServerFailed(f"{self.kind.value} server left processes {left} behind:\n{self.log_text()}")
+                raise ServerError(f"{self.kind.value} server left processes {remaining} behind:\n{self.log_text()}")
             time.sleep(POLL_S)
 
     def role_pid(self, name: str) -> int:
-        """The process that `ps` shows under this name, such as `nf-router`."""
+        """Return the pid of the process with this name in `ps`, such as `nf-router`."""
         for pid in self.descendants():
             with suppress(FileNotFoundError, ProcessLookupError):
                 if Path(f"/proc/{pid}/comm").read_text().strip() == name:
                     return pid
-        raise ServerFailed(f"no process is called {name}:\n{self.log_text()}")
+        raise ServerError(f"no process named {name}:\n{self.log_text()}")
 
     def descendants(self) -> list[int]:
-        """The living processes of this server."""
-        return [pid for pid in _process_ids() if _is_of_session(pid, self.pid)]
+        """Return the pids of the server's running processes."""
+        return [pid for pid in _process_ids() if _is_in_session(pid, self.pid)]
 
 
 def _process_ids() -> list[int]:
     return [int(entry) for entry in os.listdir("/proc") if entry.isdigit()]
 
 
-def _is_of_session(pid: int, session: int) -> bool:
+def _is_in_session(pid: int, session: int) -> bool:
     with suppress(ProcessLookupError, PermissionError, FileNotFoundError):
-        # What is dead already is only not waited for.
+        # Ignore zombies: they have exited and only need to be reaped.
         return os.getsid(pid) == session and _state(pid) not in "ZX"
     return False
 
@@ -265,10 +274,10 @@ def _state(pid: int) -> str:
 
 
 def start_server(kind: ServerKind, *, config: str = "", **options: Any) -> Server:
-    """Starts a server and waits until it serves; the caller owes it a `stop()`. Fails with the log.
+    """Start a server and wait until it is ready, or fail with its log. The caller must call `stop()`.
 
-    Options: `args` (flags), `files` (name to text, written to `$FOLDER`), `monitoring` (HTTP on a free port), `listen`,
-    `network` (the name of a network namespace), `more_environment`, `subcommand`.
+    Options: `args` (flags), `files` (name to contents, written to `$FOLDER`), `monitoring` (HTTP on a free port),
+    `listen`, `network` (a network namespace), `more_environment`, `subcommand`.
     """
     server = Server(kind, config=config, **options)
     try:
@@ -281,7 +290,7 @@ def start_server(kind: ServerKind, *, config: str = "", **options: Any) -> Serve
 
 @asynccontextmanager
 async def running_server(kind: ServerKind, *, config: str = "", **options: Any) -> AsyncIterator[Server]:
-    """A server that serves inside the block; options as for `start_server`."""
+    """Run a server for the duration of the block. Takes the same options as `start_server`."""
     server = await trio.to_thread.run_sync(lambda: start_server(kind, config=config, **options))
     try:
         yield server
@@ -290,8 +299,8 @@ async def running_server(kind: ServerKind, *, config: str = "", **options: Any) 
             await trio.to_thread.run_sync(server.stop)
 
 
-def refused_start(kind: ServerKind, *, config: str, args: Sequence[str] = ()) -> tuple[int, str]:
-    """Starts a server that must refuse its configuration; returns its exit code and everything it printed."""
+def expect_start_failure(kind: ServerKind, *, config: str, args: Sequence[str] = ()) -> tuple[int, str]:
+    """Start a server that must reject its configuration, and return its exit code and output."""
     server = Server(kind, config=config, args=args)
     try:
         code = server.wait_exit()

@@ -1,4 +1,4 @@
-"""Two clusters of two servers each, with pools of routes and a gateway on every server."""
+"""A supercluster of two two-server clusters, with route pools and a gateway on every server."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 
-from tests.kit.clusters import client_of, cluster_config
+from tests.kit.clusters import cluster_config, connected_client
 from tests.kit.eventually import eventually
-from tests.kit.gatewaypeer import gateway_config, gateway_port
-from tests.kit.rawclient import RawClient
+from tests.kit.gateway_peer import gateway_config, gateway_port
+from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind, running_server
 
 ACCOUNTS = """
@@ -21,34 +21,37 @@ accounts {
 }
 no_auth_user: x
 """
-"""Of two accounts each has another connection of the pool, and one has a connection of its own."""
+"""X and Y use different pooled routes, and OWN has a dedicated route."""
 
 USERS = ("x", "y", "own")
 POOL = "pool_size: 3, accounts: [OWN]"
-ALL_HEAR_S = 20.0
+MESH_TIMEOUT_S = 20.0
 
 
 @dataclass(frozen=True, kw_only=True)
-class Place:
-    """A server, the name of its cluster, and a client of it in account X that takes headers and 503."""
+class ClusterNode:
+    """A server, its cluster name, and a client in account X with headers and no-responders enabled."""
 
     cluster: str
     server: Server
     client: RawClient
 
 
-Supercluster = tuple[list[Place], list[Place]]
+Supercluster = tuple[list[ClusterNode], list[ClusterNode]]
 
 
 @asynccontextmanager
 async def supercluster(kinds: tuple[ServerKind, ServerKind], *, more: str = "") -> AsyncIterator[Supercluster]:
-    """The clusters G0 and G1 with two servers of a kind each. The second one was told of one server of the first."""
+    """Run the clusters G0 and G1, each with two servers of one kind.
+
+    G1 is configured with the address of one G0 server.
+    """
     async with AsyncExitStack() as stack:
-        clusters: list[list[Place]] = []
+        clusters: list[list[ClusterNode]] = []
         remotes: dict[str, int] = {}
-        for at, kind in enumerate(kinds):
-            name, routes = f"G{at}", ()
-            places: list[Place] = []
+        for index, kind in enumerate(kinds):
+            name, routes = f"G{index}", ()
+            nodes: list[ClusterNode] = []
             for number in range(2):
                 config = (
                     gateway_config(name=name, remotes=remotes)
@@ -58,42 +61,42 @@ async def supercluster(kinds: tuple[ServerKind, ServerKind], *, more: str = "") 
                 server = await stack.enter_async_context(running_server(kind, config=config, monitoring=True))
                 routes = routes or (server.port("cluster"),)
                 client = await stack.enter_async_context(open_client(server))
-                places.append(Place(cluster=name, server=server, client=client))
-            clusters.append(places)
-            remotes = {name: await gateway_port(places[-1].server)}
-        await all_hear_all([place.client for places in clusters for place in places])
+                nodes.append(ClusterNode(cluster=name, server=server, client=client))
+            clusters.append(nodes)
+            remotes = {name: await gateway_port(nodes[-1].server)}
+        await wait_for_full_mesh([node.client for nodes in clusters for node in nodes])
         yield clusters[0], clusters[1]
 
 
 @asynccontextmanager
 async def open_client(server: Server, user: str = "x") -> AsyncIterator[RawClient]:
-    """A client of one of the accounts that takes headers and 503."""
-    async with client_of(server, user=user, headers=True, no_responders=True, **{"pass": user}) as client:
+    """Connect a client as `user`, with headers and no-responders enabled."""
+    async with connected_client(server, user=user, headers=True, no_responders=True, **{"pass": user}) as client:
         yield client
 
 
-async def all_hear_all(clients: Sequence[RawClient]) -> None:
-    """Waits until every client hears every other, and then until nothing of that is left."""
-    heard: list[set[bytes]] = [set() for _ in clients]
+async def wait_for_full_mesh(clients: Sequence[RawClient]) -> None:
+    """Wait until every client receives messages from every other, then drain the probe messages."""
+    received: list[set[bytes]] = [set() for _ in clients]
     for client in clients:
         await client.send(b"SUB hear.* 9999\r\n")
-        await heard_by(client)
+        await read_until_pong(client)
 
-    async def all_heard() -> bool:
-        for at, client in enumerate(clients):
-            await client.send(b"PUB hear.%d 0\r\n\r\n" % at)
-        for client, names in zip(clients, heard, strict=True):
-            names |= {item.split()[1] for item in await heard_by(client)}
-        return all(len(names) == len(clients) for names in heard)
+    async def all_received() -> bool:
+        for index, client in enumerate(clients):
+            await client.send(b"PUB hear.%d 0\r\n\r\n" % index)
+        for client, names in zip(clients, received, strict=True):
+            names |= {item.split()[1] for item in await read_until_pong(client)}
+        return all(len(names) == len(clients) for names in received)
 
-    await eventually(all_heard, within_s=ALL_HEAR_S, what="every client hears every other")
+    await eventually(all_received, within_s=MESH_TIMEOUT_S, what="delivery between all pairs of clients")
     for client in clients:
         await client.send(b"UNSUB 9999\r\n")
-        await heard_by(client)
+        await read_until_pong(client)
 
 
-async def heard_by(client: RawClient) -> list[bytes]:
-    """Everything that comes until a PING is answered."""
+async def read_until_pong(client: RawClient) -> list[bytes]:
+    """Send PING and return all items received before the PONG."""
     await client.send(b"PING\r\n")
     items: list[bytes] = []
     while (item := await client.next_item()) != b"PONG\r\n":

@@ -1,4 +1,4 @@
-"""Runs the real command line tools as a user does, from `.tools/bin` or PATH, with a clean home."""
+"""Run external command-line tools from `.tools/bin` or PATH, with an empty home directory."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from pathlib import Path
 
 import trio
 
-from tests.kit.rawclient import RawClient, open_connection
+from tests.kit.raw_client import RawClient, open_connection
 from tests.kit.servers import REPOSITORY, Server
 
-TOOL_S = 60.0
+TOOL_TIMEOUT_S = 60.0
 
 
 def find_tool(name: str) -> str:
-    """The tool's path; a missing one is an error, never a skip."""
-    ours = REPOSITORY / ".tools" / "bin" / name
-    found = str(ours) if ours.exists() else shutil.which(name)
-    if found is None:
-        raise AssertionError(f"wanted the tool {name!r} in .tools/bin or on PATH; tests/interop/install gets it")
-    return found
+    """Return a tool's path. If it is missing, the test fails instead of being skipped."""
+    installed = REPOSITORY / ".tools" / "bin" / name
+    path = str(installed) if installed.exists() else shutil.which(name)
+    if path is None:
+        raise AssertionError(f"{name!r} not found in .tools/bin or on PATH; run tests/interop/install")
+    return path
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finished:
-    """What a tool printed and how it ended."""
+class ToolResult:
+    """A tool's exit code and output."""
 
     code: int
     out: str
@@ -39,20 +39,22 @@ class Finished:
 
     @property
     def text(self) -> str:
-        """Both outputs."""
+        """stdout followed by stderr."""
         return self.out + self.err
 
 
 class Tool:
-    """One tool bound to a home folder of its own, so that no configuration of the user leaks in."""
+    """A tool with a private home directory, so that the user's configuration cannot affect it."""
 
-    def __init__(self, name: str, *, home: Path, before: Sequence[str] = ()) -> None:
-        self._command = [find_tool(name), *before]
+    def __init__(self, name: str, *, home: Path, base_args: Sequence[str] = ()) -> None:
+        self._command = [find_tool(name), *base_args]
         self.home = home
         self._environment = {"HOME": str(home), "PATH": os.environ["PATH"], "TERM": "dumb", "NO_COLOR": "1"}
 
-    async def run(self, *args: str, stdin: bytes = b"", fails: bool = False, within_s: float = TOOL_S) -> Finished:
-        """Runs to the end; fails the test unless the exit code is 0 (or is not, if `fails`)."""
+    async def run(
+        self, *args: str, stdin: bytes = b"", fails: bool = False, within_s: float = TOOL_TIMEOUT_S
+    ) -> ToolResult:
+        """Run the tool to completion. Assert that it exits with 0, or with an error if `fails` is set."""
         try:
             with trio.fail_after(within_s):
                 process = await trio.run_process(
@@ -65,18 +67,18 @@ class Tool:
                     cwd=self.home,
                 )
         except trio.TooSlowError:
-            raise AssertionError(f"{self._command[0]} {args} did not end in {within_s} s") from None
-        finished = Finished(
+            raise AssertionError(f"{self._command[0]} {args} did not exit within {within_s} s") from None
+        result = ToolResult(
             code=process.returncode,
             out=process.stdout.decode(errors="replace"),
             err=process.stderr.decode(errors="replace"),
         )
-        assert (finished.code != 0) == fails, f"{args} ended with {finished.code}:\n{finished.text}"
-        return finished
+        assert (result.code != 0) == fails, f"{args} exited with {result.code}:\n{result.text}"
+        return result
 
     @asynccontextmanager
     async def running(self, *args: str) -> AsyncIterator[RunningTool]:
-        """The tool in the background; it is ended with the block."""
+        """Run the tool in the background and kill it when the block exits."""
         log = self.home / f"{len(list(self.home.glob('*.log')))}.log"
         with log.open("wb") as output:
             process = subprocess.Popen(
@@ -94,79 +96,82 @@ class Tool:
             process.wait()
 
     @asynccontextmanager
-    async def on_screen(self, *args: str) -> AsyncIterator[Screen]:
-        """The tool in the background on a terminal of its own; it is ended with the block."""
-        ours, theirs = os.openpty()
-        termios.tcsetwinsize(theirs, (50, 200))
-        os.set_blocking(ours, False)
+    async def running_in_terminal(self, *args: str) -> AsyncIterator[Terminal]:
+        """Run the tool in the background on a pseudo-terminal and kill it when the block exits."""
+        controller, terminal = os.openpty()
+        termios.tcsetwinsize(terminal, (50, 200))
+        os.set_blocking(controller, False)
         process = subprocess.Popen(
             [*self._command, *args],
-            stdin=theirs,
-            stdout=theirs,
-            stderr=theirs,
+            stdin=terminal,
+            stdout=terminal,
+            stderr=terminal,
             env={**self._environment, "TERM": "xterm"},
             cwd=self.home,
         )
-        os.close(theirs)
+        os.close(terminal)
         try:
-            yield Screen(ours)
+            yield Terminal(controller)
         finally:
             process.kill()
             process.wait()
-            os.close(ours)
+            os.close(controller)
 
 
-class Screen:
-    """What a tool has written on its terminal."""
+class Terminal:
+    """The output of a tool that runs on a pseudo-terminal."""
 
     def __init__(self, terminal: int) -> None:
         self._terminal = terminal
-        self._seen = b""
+        self._output = b""
 
     def text(self) -> str:
-        """Everything so far, without what moves the cursor or colours. To be asked often: the tool waits for its reader."""
+        """Return all output so far, without ANSI escapes.
+
+        Call this often: the tool blocks when the terminal buffer is full.
+        """
         try:
             while data := os.read(self._terminal, 65_536):
-                self._seen += data
+                self._output += data
         except OSError:
-            pass  # nothing more for now, or the tool has ended
-        return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", self._seen.decode(errors="replace"))
+            pass  # no more output yet, or the tool exited
+        return re.sub(r"\x1b\[[0-9;?]*[A-Za-z]", "", self._output.decode(errors="replace"))
 
 
-def tables(text: str) -> list[list[dict[str, str]]]:
-    """The tables that `nats` draws: each row by the names of its columns, sums at the end included."""
-    found: list[list[dict[str, str]]] = []
-    for drawn in text.split("╭")[1:]:
-        lines = [line.strip()[1:-1].split("│") for line in drawn.splitlines() if line.startswith("│")]
+def parse_tables(text: str) -> list[list[dict[str, str]]]:
+    """Parse the tables that `nats` prints into rows keyed by column name, including total rows."""
+    parsed: list[list[dict[str, str]]] = []
+    for table in text.split("╭")[1:]:
+        lines = [line.strip()[1:-1].split("│") for line in table.splitlines() if line.startswith("│")]
         cells = [[cell.strip() for cell in line] for line in lines if len(line) > 1]
         head = cells[0] if cells else []
-        found.append([dict(zip(head, row, strict=True)) for row in cells[1:] if len(row) == len(head)])
-    return found
+        parsed.append([dict(zip(head, row, strict=True)) for row in cells[1:] if len(row) == len(head)])
+    return parsed
 
 
 class RunningTool:
-    """A tool in the background: its output so far."""
+    """A tool running in the background."""
 
     def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
         self.process = process
         self._log = log
 
     def text(self) -> str:
-        """Everything it printed so far."""
+        """Return all output so far."""
         return self._log.read_text(errors="replace")
 
 
 async def wait_for_interest(server: Server, subject: str, **connect: str) -> None:
-    """Waits until somebody subscribes to `subject`, by asking until the answer is no longer 503.
+    """Wait until `subject` has a subscriber, by sending requests until they no longer get a 503.
 
-    The subscriber sees at least one empty message on `subject` that nobody else sends.
+    The subscriber receives at least one empty probe message.
     """
     client = RawClient(await open_connection(server))
     try:
-        await client.read_greeting()
+        await client.read_initial_info()
         await client.connect(headers=True, no_responders=True, **connect)
         await client.subscribe("_INBOX.interest")
-        with trio.fail_after(TOOL_S):
+        with trio.fail_after(TOOL_TIMEOUT_S):
             while True:
                 await client.send(f"PUB {subject} _INBOX.interest 0\r\n\r\nPING\r\n".encode())
                 if b" 503\r\n" not in (item := await client.next_item()):

@@ -1,4 +1,4 @@
-"""The same servers and clients of one kind, in the topologies whose monitoring pages are compared."""
+"""Fixed topologies of servers and clients, for comparing monitoring output between natsfleet and nats-server."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import trio
 
-from tests.kit.clusters import client_of, cluster_config, until_heard
+from tests.kit.clusters import cluster_config, connected_client, wait_for_delivery
 from tests.kit.eventually import eventually
-from tests.kit.gatewaypeer import gateway_config, gateway_port
-from tests.kit.jetstream import Asker, PatientAsker
-from tests.kit.jwts import Issuer, account_jwt, preloaded, trusting
-from tests.kit.leafpeer import leaf_port
+from tests.kit.gateway_peer import gateway_config, gateway_port
+from tests.kit.jetstream import ClusterJetStreamClient, JetStreamClient
+from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S
+from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
+from tests.kit.leafnode_peer import leaf_port
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
-from tests.kit.rawclient import raw_client
+from tests.kit.raw_client import raw_client
 from tests.kit.servers import Server, ServerKind, running_server
-from tests.kit.stream_clusters import AGREE_S
 
 ACCOUNTS = """
 accounts {
@@ -40,33 +40,33 @@ Servers = dict[str, Server]
 
 @asynccontextmanager
 async def single(kind: ServerKind) -> AsyncIterator[Servers]:
-    """The server `n1` with the stream `ORDERS`, its consumer `DUR` half way through it, and a client that stays."""
+    """Run server `n1` with stream `ORDERS`, a partly consumed consumer `DUR`, one open and one closed connection."""
     async with (
         running_server(kind, config=f"server_name: n1\n{STORE % ''}", monitoring=True) as server,
-        client_of(server, name="stays", **CLIENT) as client,
+        connected_client(server, name="stays", **CLIENT) as client,
     ):
         await client.subscribe("foo.*", sid="1")
         await client.subscribe("work", sid="2", queue="workers")
         await client.subscribe("few", sid="3")
         await client.send(b"UNSUB 3 5\r\n")
-        js = await Asker(client).open()
-        await js.stream("ORDERS", subjects=["orders.*"])
+        js = await JetStreamClient(client).open()
+        await js.create_stream("ORDERS", subjects=["orders.*"])
         for number in range(5):
             await js.publish(f"orders.{number}")
-        await js.consumer("ORDERS", "DUR", filter_subject="orders.*")
+        await js.create_consumer("ORDERS", "DUR", filter_subject="orders.*")
         await js.pull("ORDERS", "DUR", {"batch": 2})
-        first, _ = await js.received(), await js.received()
+        first, _ = await js.next_delivery(), await js.next_delivery()
         await js.ack(first)
-        async with client_of(server, name="leaves", **CLIENT) as leaver:
-            await leaver.subscribe("gone")
-            await leaver.ping_pong()
-        await until_closed(server, 1)
+        async with connected_client(server, name="leaves", **CLIENT) as short_lived:
+            await short_lived.subscribe("gone")
+            await short_lived.ping_pong()
+        await wait_for_closed_connections(server, 1)
         yield {"n1": server}
 
 
 @asynccontextmanager
 async def accounts(kind: ServerKind) -> AsyncIterator[Servers]:
-    """The server `full`, whose accounts export and import, with a client in each and one that was refused."""
+    """Run server `full` with account imports and exports, one client per account, and one rejected connection."""
     config = f"""
         server_name: full, server_tags: ["az:1", "disk:ssd"], server_metadata: {{ rack: r1 }}
         max_connections: 100, write_deadline: "5s"
@@ -92,29 +92,35 @@ async def accounts(kind: ServerKind) -> AsyncIterator[Servers]:
     async with AsyncExitStack() as stack:
         server = await stack.enter_async_context(running_server(kind, config=config, monitoring=True))
         for user in ("app", "oth", "sys"):
-            await stack.enter_async_context(client_of(server, name=user, user=user, **{"pass": user}, **CLIENT))
-        async with raw_client(server) as refused:
-            await refused.send_connect(user="bad", **CLIENT)
-            await refused.expect_err_and_close("Authorization Violation")
-        await until_closed(server, 1)
+            await stack.enter_async_context(connected_client(server, name=user, user=user, **{"pass": user}, **CLIENT))
+        async with raw_client(server) as rejected:
+            await rejected.send_connect(user="bad", **CLIENT)
+            await rejected.expect_err_and_close("Authorization Violation")
+        await wait_for_closed_connections(server, 1)
         yield {"full": server}
 
 
 @asynccontextmanager
-async def operated(kind: ServerKind) -> AsyncIterator[Servers]:
-    """The server `op`, which trusts an operator with two accounts."""
+async def operator_mode(kind: ServerKind) -> AsyncIterator[Servers]:
+    """Run server `op` in operator mode with two accounts."""
     operator, system, account = Issuer("operator"), Issuer("account"), Issuer("account")
     config = f"""
         server_name: op
-        {trusting(operator, system_account=system.public)}
-        {preloaded({system: account_jwt(system, operator, name="SYS"), account: account_jwt(account, operator, name="APP")})}
+        {operator_config(operator, system_account=system.public)}
+        {
+        resolver_preload_config(
+            {system: account_jwt(system, operator, name="SYS"), account: account_jwt(account, operator, name="APP")}
+        )
+    }
     """
     async with running_server(kind, config=config, monitoring=True) as server:
         yield {"op": server}
 
 
-async def until_closed(server: Server, count: int, *, base: str = "", tls: ssl.SSLContext | None = None) -> None:
-    """Waits until the server remembers so many connections that have ended."""
+async def wait_for_closed_connections(
+    server: Server, count: int, *, base: str = "", tls: ssl.SSLContext | None = None
+) -> None:
+    """Wait until `/connz` lists `count` closed connections."""
 
     async def are_closed() -> bool:
         return bool((await get(server, f"{base}/connz?state=closed", tls=tls)).json()["total"] == count)
@@ -124,7 +130,7 @@ async def until_closed(server: Server, count: int, *, base: str = "", tls: ssl.S
 
 @asynccontextmanager
 async def cluster(kind: ServerKind) -> AsyncIterator[Servers]:
-    """Three servers `c1` to `c3` with a client each and a queue group over all; `leaf` is a leaf node of the first."""
+    """Run servers `c1` to `c3` and `leaf`, a leafnode of `c1`. Each has one client, all in the same queue group."""
     async with AsyncExitStack() as stack:
         servers: Servers = {}
         routes: tuple[int, ...] = ()
@@ -146,19 +152,20 @@ async def cluster(kind: ServerKind) -> AsyncIterator[Servers]:
         """
         servers["leaf"] = await stack.enter_async_context(running_server(kind, config=leaf, monitoring=True))
         clients = [
-            await stack.enter_async_context(client_of(server, name=name, **APP)) for name, server in servers.items()
+            await stack.enter_async_context(connected_client(server, name=name, **APP))
+            for name, server in servers.items()
         ]
         for client in clients:
             await client.subscribe("work", sid="1", queue="q")
             await client.subscribe(f"own.{clients.index(client)}", sid="2")
-        for speaker, listener in ((0, 1), (1, 2), (2, 0), (0, 3), (3, 0)):
-            await until_heard(clients[speaker], clients[listener], f"heard.{speaker}.{listener}")
+        for publisher, subscriber in ((0, 1), (1, 2), (2, 0), (0, 3), (3, 0)):
+            await wait_for_delivery(clients[publisher], clients[subscriber], f"heard.{publisher}.{subscriber}")
         yield servers
 
 
 @asynccontextmanager
 async def replicated(kind: ServerKind) -> AsyncIterator[Servers]:
-    """The servers `c1` to `c3`, which keep the stream `R3` with its consumer `C3` together."""
+    """Run servers `c1` to `c3` with the replicated stream `R3` and its consumer `C3`."""
     ports = dict(zip(("c1", "c2", "c3"), free_ports(3), strict=True))
     accounts_ = ACCOUNTS.replace("APP {", "APP { jetstream: enabled,")
     async with AsyncExitStack() as stack:
@@ -172,28 +179,30 @@ async def replicated(kind: ServerKind) -> AsyncIterator[Servers]:
         async with trio.open_nursery() as nursery:
             for name in ports:
                 nursery.start_soon(start, name)
-        js = await PatientAsker(await stack.enter_async_context(client_of(servers["c1"], **APP))).open()
+        js = await ClusterJetStreamClient(
+            await stack.enter_async_context(connected_client(servers["c1"], **APP))
+        ).open()
 
-        async def is_made() -> bool:
-            """Servers answer before they have all found each other, and not always while they choose a leader."""
+        async def try_create() -> bool:
+            """Try to create the stream. This can fail during peer discovery or time out during an election."""
             return bool(await js.try_api("STREAM.CREATE.R3", name="R3", subjects=["R3.>"], num_replicas=3))
 
-        await eventually(is_made, within_s=AGREE_S, what="a stream on all servers")
+        await eventually(try_create, within_s=CONVERGE_TIMEOUT_S, what="a stream on all servers")
         for number in range(4):
             await js.publish(f"R3.{number}")
-        await js.consumer("R3", "C3")
+        await js.create_consumer("R3", "C3")
 
         async def are_current() -> bool:
             replicas = (await js.api("STREAM.INFO.R3"))["cluster"]["replicas"]
             return len(replicas) == 2 and all(replica["current"] for replica in replicas)
 
-        await eventually(are_current, within_s=AGREE_S, what="all replicas to have everything")
+        await eventually(are_current, within_s=CONVERGE_TIMEOUT_S, what="all replicas to be current")
         yield servers
 
 
 @asynccontextmanager
 async def gateways(kind: ServerKind) -> AsyncIterator[Servers]:
-    """A server each in the clusters `GA` and `GB`, with a client that hears the other."""
+    """Run the one-server clusters `GA` and `GB`, connected by gateways, with one client each."""
     async with AsyncExitStack() as stack:
         servers: Servers = {}
         remotes: dict[str, int] = {}
@@ -202,11 +211,12 @@ async def gateways(kind: ServerKind) -> AsyncIterator[Servers]:
             servers[name] = await stack.enter_async_context(running_server(kind, config=config, monitoring=True))
             remotes = {name: await gateway_port(servers[name])}
         one, other = [
-            await stack.enter_async_context(client_of(server, name=name, **APP)) for name, server in servers.items()
+            await stack.enter_async_context(connected_client(server, name=name, **APP))
+            for name, server in servers.items()
         ]
         for client in (one, other):
             await client.subscribe("work", sid="1", queue="q")
             await client.subscribe("all", sid="2")
-        await until_heard(one, other, "heard.1")
-        await until_heard(other, one, "heard.2")
+        await wait_for_delivery(one, other, "heard.1")
+        await wait_for_delivery(other, one, "heard.2")
         yield servers

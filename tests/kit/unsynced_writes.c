@@ -1,7 +1,7 @@
 /* Remembers how to undo what a program writes below a folder until that is synced. A library to be preloaded.
  *
  * UNSYNCED_BELOW is the folder, UNSYNCED_NOTES where the notes go. Notes are written before what they undo, and go when it
- * is synced; they outlive the program. `tests/kit/power_losses.py` says what they look like, and undoes.
+ * is synced; they outlive the program. `tests/kit/power_loss.py` says what they look like, and undoes.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>

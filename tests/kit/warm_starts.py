@@ -1,12 +1,12 @@
-"""Starts `natsfleet` commands as forks of an interpreter that has loaded it already.
+"""A fork server that starts `natsfleet` commands from an interpreter with all modules already imported.
 
-Loading Python, trio and the product takes ten times as long as everything else that a start does, and thousands of tests
-start servers. What runs is the whole command with its arguments, environment, output and a session of its own; only the
-loading is not repeated. Tests of starting itself, and all tools, run the command from its file.
+Loading Python, trio and natsfleet takes ten times as long as the rest of startup, and thousands of tests start servers.
+Each fork runs the full command with its own arguments, environment, output and session. Startup tests and tools run the
+real executable.
 
-As a program: reads a line `{arguments, environment, cwd, output, exit, network}` for each start and answers with the
-process id. When the process has ended, its exit code (negative for a signal) is written to the file `exit`. At the end of
-its input it kills all that still runs.
+When run as a program, this reads one JSON line `{arguments, environment, cwd, output, exit, network}` per command and
+replies with the pid. The exit code (negative for a signal) is later written to the file named by `exit`. At EOF, all
+remaining children are killed.
 """
 
 from __future__ import annotations
@@ -27,15 +27,21 @@ from pathlib import Path
 from typing import IO, Any, NoReturn
 
 REPOSITORY = Path(__file__).resolve().parents[2]
-LOADED = ("services",)
-# What they load only when they need it.
-LATE = ("faulthandler", "nacl.bindings", "uvicorn.lifespan.off", "uvicorn.protocols.http.h11_impl", "encodings.idna")
+PRELOADED_PACKAGES = ("services",)
+# Dependencies that the roles import lazily.
+LAZY_IMPORTS = (
+    "faulthandler",
+    "nacl.bindings",
+    "uvicorn.lifespan.off",
+    "uvicorn.protocols.http.h11_impl",
+    "encodings.idna",
+)
 POLL_S = 0.003
 CLONE_NEWNET = 0x40000000
 
 
-class WarmProcess:
-    """A started command; as far as tests need it, what `subprocess.Popen` is."""
+class ForkedProcess:
+    """A forked command, with the subset of the `subprocess.Popen` interface that tests use."""
 
     def __init__(self, pid: int, exit_file: Path) -> None:
         self.pid = pid
@@ -43,14 +49,14 @@ class WarmProcess:
         self._exit_file = exit_file
 
     def poll(self) -> int | None:
-        """The exit code, once there is one."""
+        """Return the exit code, or None if the process is still running."""
         if self.returncode is None:
             with suppress(FileNotFoundError):
                 self.returncode = int(self._exit_file.read_text())
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """The exit code. Raises subprocess.TimeoutExpired."""
+        """Wait for the process and return its exit code. Raises subprocess.TimeoutExpired."""
         deadline = None if timeout is None else time.monotonic() + timeout
         while (code := self.poll()) is None:
             if deadline is not None and time.monotonic() > deadline:
@@ -58,125 +64,134 @@ class WarmProcess:
             time.sleep(POLL_S)
         return code
 
-    def send_signal(self, number: int) -> None:
-        """Sends a signal, unless the process has ended."""
+    def send_signal(self, signum: int) -> None:
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
-            with suppress(ProcessLookupError):  # it has ended, and its exit code is being written
-                os.kill(self.pid, number)
+            with suppress(ProcessLookupError):  # exited, but the exit file is not written yet
+                os.kill(self.pid, signum)
 
 
-class WarmStarts:
-    """The interpreter that is forked; one for all tests of this process, which may start servers from several threads."""
+class ForkServer:
+    """A thread-safe handle on the fork server, shared by all tests in this process."""
 
     def __init__(self) -> None:
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._parent = subprocess.Popen(
             [sys.executable, "-m", "tests.kit.warm_starts"],
-            cwd=REPOSITORY, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True,
-        )  # fmt: skip
+            cwd=REPOSITORY,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        )
 
     def start(
         self, *arguments: str, environment: dict[str, str], cwd: Path, output: Path, network: str = ""
-    ) -> WarmProcess:
-        """Runs `natsfleet ARGUMENTS...`, perhaps in a network namespace; what it prints is in `output`."""
+    ) -> ForkedProcess:
+        """Run `natsfleet ARGUMENTS...`, optionally in a network namespace, with stdout and stderr written to `output`."""
         exit_file = output.with_suffix(".exit")
-        order = {"arguments": arguments, "environment": environment, "cwd": str(cwd), "output": str(output),
-                 "exit": str(exit_file), "network": network}  # fmt: skip
-        with self._turn:
+        request = {
+            "arguments": arguments,
+            "environment": environment,
+            "cwd": str(cwd),
+            "output": str(output),
+            "exit": str(exit_file),
+            "network": network,
+        }
+        with self._lock:
             assert self._parent.stdin is not None and self._parent.stdout is not None
-            self._parent.stdin.write(json.dumps(order).encode() + b"\n")
+            self._parent.stdin.write(json.dumps(request).encode() + b"\n")
             self._parent.stdin.flush()
-            return WarmProcess(int(self._parent.stdout.readline()), exit_file)
+            return ForkedProcess(int(self._parent.stdout.readline()), exit_file)
 
 
 @cache
-def warm_starts() -> WarmStarts:
-    """The one of this process."""
-    return WarmStarts()
+def warm_starts() -> ForkServer:
+    """Return this process's fork server, starting it on first use."""
+    return ForkServer()
 
 
-def load() -> None:
-    """Loads everything that a node may run."""
-    for name in LOADED:
+def preload() -> None:
+    """Import every module that a node may use."""
+    for name in PRELOADED_PACKAGES:
         package = import_module(name)
         for module in pkgutil.walk_packages(package.__path__, f"{name}."):
             if not module.name.endswith("__main__"):
                 import_module(module.name)
-    for name in LATE:
+    for name in LAZY_IMPORTS:
         import_module(name)
     gc.collect()
     gc.freeze()
 
 
-def serve(orders: IO[bytes], answers: IO[bytes]) -> None:
-    """Starts what it is told to until there are no more orders."""
+def serve(requests: IO[bytes], responses: IO[bytes]) -> None:
+    """Fork one command per request until EOF."""
     exit_files: dict[int, str] = {}
 
-    def bury(*_: Any) -> None:
+    def reap(*_: Any) -> None:
         with suppress(ChildProcessError):
-            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
-                path = exit_files.pop(ended[0])
-                with suppress(FileNotFoundError):  # nobody wants to know any more
-                    Path(f"{path}.new").write_text(str(os.waitstatus_to_exitcode(ended[1])))
+            while (child := os.waitpid(-1, os.WNOHANG))[0]:
+                path = exit_files.pop(child[0])
+                with suppress(FileNotFoundError):  # the test already removed the directory
+                    Path(f"{path}.new").write_text(str(os.waitstatus_to_exitcode(child[1])))
                     os.replace(f"{path}.new", path)
 
-    for line in orders:
-        order = json.loads(line)
+    for line in requests:
+        request = json.loads(line)
         signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
         pid = os.fork()
         if pid == 0:
-            run(order)
-        exit_files[pid] = order["exit"]
-        signal.signal(signal.SIGCHLD, bury)
+            run(request)
+        exit_files[pid] = request["exit"]
+        signal.signal(signal.SIGCHLD, reap)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])
-        answers.write(b"%d\n" % pid)
-        answers.flush()
+        responses.write(b"%d\n" % pid)
+        responses.flush()
     for pid in list(exit_files):
         with suppress(ProcessLookupError):
             os.kill(pid, signal.SIGKILL)
 
 
 def enter_network(name: str) -> None:
-    """This process has another network from now on: a namespace as `ip netns` makes them."""
+    """Move this process into a network namespace created by `ip netns`."""
     import ctypes
 
     with open(f"/run/netns/{name}") as namespace:
         if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), CLONE_NEWNET) != 0:
-            raise OSError(ctypes.get_errno(), f"cannot enter the network {name}")
+            raise OSError(ctypes.get_errno(), f"cannot enter network namespace {name}")
 
 
-def run(order: dict[str, Any]) -> NoReturn:
-    """Becomes the command."""
+def run(request: dict[str, Any]) -> NoReturn:
+    """Run the requested command in the forked child and exit."""
     from services.cli.main import main
-    from services.shared.runtime.process_end import end_process
+    from services.shared.process.fast_exit import exit_immediately
 
     code = 70
     try:
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        if order["network"]:
-            enter_network(order["network"])
+        if request["network"]:
+            enter_network(request["network"])
         os.setsid()
-        os.chdir(order["cwd"])
-        output = os.open(order["output"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND)
-        nothing = os.open(os.devnull, os.O_RDONLY)
-        for descriptor, source in ((0, nothing), (1, output), (2, output)):
+        os.chdir(request["cwd"])
+        output = os.open(request["output"], os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND)
+        devnull = os.open(os.devnull, os.O_RDONLY)
+        for descriptor, source in ((0, devnull), (1, output), (2, output)):
             os.dup2(source, descriptor)
-        os.closerange(3, max(output, nothing) + 1)
+        os.closerange(3, max(output, devnull) + 1)
         os.environ.clear()
-        os.environ.update(order["environment"])
-        sys.argv = ["natsfleet", *order["arguments"]]
+        os.environ.update(request["environment"])
+        sys.argv = ["natsfleet", *request["arguments"]]
         code = main()
-    except SystemExit as end:
-        code = end.code if isinstance(end.code, int) else int(end.code is not None)
+    except SystemExit as system_exit:
+        code = system_exit.code if isinstance(system_exit.code, int) else int(system_exit.code is not None)
     except BaseException:
         import traceback
 
         traceback.print_exc()
     finally:
-        end_process(code)
+        exit_immediately(code)
 
 
 if __name__ == "__main__":
-    load()
+    preload()
     serve(sys.stdin.buffer, sys.stdout.buffer)

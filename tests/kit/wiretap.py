@@ -1,4 +1,4 @@
-"""A wire between two servers that a test listens to, line by line, and where it may change what is said."""
+"""A proxy between two servers that records protocol lines and can rewrite them."""
 
 from __future__ import annotations
 
@@ -13,179 +13,184 @@ import trio
 from tests.kit.eventually import eventually
 
 CHUNK_BYTES = 1 << 16
-HEARD_S = 15.0
+WAIT_TIMEOUT_S = 15.0
 _MESSAGES = (b"LMSG ", b"HMSG ", b"RMSG ")
 
 
 class Side(Enum):
-    """Who speaks."""
+    """One end of a tapped connection."""
 
-    DIALLER = "who dialled"
-    LISTENER = "who was dialled"
+    DIALER = "the dialer"
+    LISTENER = "the listener"
 
     @property
     def other(self) -> Side:
-        """To whom this side speaks."""
-        return Side.LISTENER if self is Side.DIALLER else Side.DIALLER
+        """The opposite end."""
+        return Side.LISTENER if self is Side.DIALER else Side.DIALER
 
 
 Edit: TypeAlias = Callable[[Side, bytes], bytes | None]
-"""Gets each line without its end; returns what is passed on instead, or None for nothing."""
+"""Called with each line, without CRLF. Returns the line to forward, or None to drop it."""
 
 
-def as_it_is(side: Side, line: bytes) -> bytes | None:
-    """Changes nothing."""
+def pass_through(side: Side, line: bytes) -> bytes | None:
+    """Forward the line unchanged."""
     return line
 
 
-def with_members(verb: bytes, side: Side, /, *, only: str = "", **members: Any) -> Edit:
-    """Changes members of the JSON behind a verb of one side; those that are None are taken out.
+def override_fields(verb: bytes, side: Side, /, *, if_field: str = "", **overrides: Any) -> Edit:
+    """Return an edit that overrides JSON fields in one side's `verb` lines. A value of None removes the field.
 
-    With `only` it concerns lines that have this member.
+    With `if_field`, only lines that have that field are changed.
     """
 
-    def edit(speaker: Side, line: bytes) -> bytes | None:
-        if speaker is not side or not line.startswith(verb + b" "):
+    def edit(sender: Side, line: bytes) -> bytes | None:
+        if sender is not side or not line.startswith(verb + b" "):
             return line
-        said = json.loads(line[len(verb) :])
-        if only and only not in said:
+        original = json.loads(line[len(verb) :])
+        if if_field and if_field not in original:
             return line
-        changed = {name: value for name, value in (said | members).items() if value is not None}
+        changed = {name: value for name, value in (original | overrides).items() if value is not None}
         return verb + b" " + json.dumps(changed).encode()
 
     return edit
 
 
-def without(verb: bytes, side: Side, /, *, only: str = "") -> Edit:
-    """Keeps the lines of a verb of one side back; with `only` those that have this member."""
-    wanted = f'"{only}":'.encode() if only else b""
+def drop_lines(verb: bytes, side: Side, /, *, if_field: str = "") -> Edit:
+    """Return an edit that drops one side's `verb` lines, or with `if_field` only those that have that field."""
+    marker = f'"{if_field}":'.encode() if if_field else b""
 
-    def edit(speaker: Side, line: bytes) -> bytes | None:
-        return None if speaker is side and line.startswith(verb + b" ") and wanted in line else line
+    def edit(sender: Side, line: bytes) -> bytes | None:
+        return None if sender is side and line.startswith(verb + b" ") and marker in line else line
 
     return edit
 
 
-class Talk:
-    """One connection: what each side said, before it was changed. `ended` is set when one of them has left."""
+class TappedConnection:
+    """One proxied connection. `sent` holds each side's lines before editing; `closed` is set when the connection ends."""
 
     def __init__(self, streams: dict[Side, trio.SocketStream]) -> None:
-        self.said: dict[Side, list[bytes]] = {side: [] for side in Side}
+        self.sent: dict[Side, list[bytes]] = {side: [] for side in Side}
         self.raw: dict[Side, bytes] = dict.fromkeys(Side, b"")
-        self.ended = False
+        self.closed = False
         self._streams = streams
-        self._speaks = {side: trio.Lock() for side in Side}
+        self._send_locks = {side: trio.Lock() for side in Side}
 
-    async def say(self, speaker: Side, data: bytes) -> None:
-        """Says something in the name of one side."""
-        async with self._speaks[speaker]:
-            await self._streams[speaker.other].send_all(data)
+    async def send_as(self, sender: Side, data: bytes) -> None:
+        """Send data as if it came from `sender`."""
+        async with self._send_locks[sender]:
+            await self._streams[sender.other].send_all(data)
 
-    async def finish(self, speaker: Side) -> None:
-        """One side says no more. What the other still says is passed on: an error, for one."""
-        await self._streams[speaker.other].send_eof()
+    async def send_eof_as(self, sender: Side) -> None:
+        """Half-close the connection for `sender`.
 
-    async def pump(self, speaker: Side, edit: Callable[[], Edit | None]) -> None:
-        """Passes on what one side says, until it leaves."""
+        Data from the other side, such as a final error, is still forwarded.
+        """
+        await self._streams[sender.other].send_eof()
+
+    async def pump(self, sender: Side, edit: Callable[[], Edit | None]) -> None:
+        """Forward one side's data until EOF."""
         received = b""
-        while data := await self._streams[speaker].receive_some(CHUNK_BYTES):
-            self.raw[speaker] += data
+        while data := await self._streams[sender].receive_some(CHUNK_BYTES):
+            self.raw[sender] += data
             editor = edit()
             if editor is None:
-                await self.say(speaker, data)
+                await self.send_as(sender, data)
                 continue
             received += data
-            passed = []
+            forwarded = []
             while (end := _frame_end(received)) is not None:
                 line, _, payload = received[:end].partition(b"\r\n")
                 received = received[end:]
-                self.said[speaker].append(line)
-                changed = editor(speaker, line)
+                self.sent[sender].append(line)
+                changed = editor(sender, line)
                 if changed is not None:
-                    passed.append(changed + b"\r\n" + payload)
-            await self.say(speaker, b"".join(passed))
+                    forwarded.append(changed + b"\r\n" + payload)
+            await self.send_as(sender, b"".join(forwarded))
 
 
 def _frame_end(received: bytes) -> int | None:
-    """Where the first line ends, with the payload that belongs to it."""
-    at = received.find(b"\r\n")
-    if at < 0:
+    """Return the end offset of the first line and its payload, or None if it is incomplete."""
+    line_end = received.find(b"\r\n")
+    if line_end < 0:
         return None
-    end = at + 2
+    end = line_end + 2
     if received.startswith(_MESSAGES):
-        end += int(received[:at].rpartition(b" ")[2]) + 2
+        end += int(received[:line_end].rpartition(b" ")[2]) + 2
     return end if end <= len(received) else None
 
 
 class Wiretap:
-    """Connections to `port` go on to another port of this machine; `talks` are all there were.
+    """Forwards connections from `port` to another local port and records them in `connections`.
 
-    With an `edit` of None bytes are passed on as they are, and only `raw` has them: for what is no text.
+    For binary traffic, set `edit` to None: bytes are then forwarded unparsed and recorded only in `raw`.
     """
 
     def __init__(self, target: int, edit: Edit | None) -> None:
         self.port = 0
         self.edit = edit
-        self.talks: list[Talk] = []
+        self.connections: list[TappedConnection] = []
         self._target = target
 
-    def lines(self, speaker: Side, start: bytes = b"") -> list[bytes]:
-        """All that one side said that begins so, over all connections."""
-        return [line for talk in self.talks for line in talk.said[speaker] if line.startswith(start)]
+    def lines(self, sender: Side, prefix: bytes = b"") -> list[bytes]:
+        """Return the lines from `sender` that start with `prefix`, across all connections."""
+        return [line for connection in self.connections for line in connection.sent[sender] if line.startswith(prefix)]
 
-    def members(self, speaker: Side, verb: bytes) -> list[dict[str, Any]]:
-        """The JSON behind a verb, each time one side used it."""
-        return [json.loads(line[len(verb) :]) for line in self.lines(speaker, verb + b" ")]
+    def json_bodies(self, sender: Side, verb: bytes) -> list[dict[str, Any]]:
+        """Return the decoded JSON of every `verb` line from `sender`."""
+        return [json.loads(line[len(verb) :]) for line in self.lines(sender, verb + b" ")]
 
-    async def heard(self, speaker: Side, start: bytes) -> bytes:
-        """Waits until one side has said something that begins so; the first such line."""
+    async def wait_for_line(self, sender: Side, prefix: bytes) -> bytes:
+        """Wait for a line from `sender` that starts with `prefix`, and return the first one."""
 
-        def found() -> list[bytes]:
-            return self.lines(speaker, start)
+        def find() -> list[bytes]:
+            return self.lines(sender, prefix)
 
-        return (await eventually(found, within_s=HEARD_S, what=f"{start!r} of {speaker.value}"))[0]
+        return (await eventually(find, within_s=WAIT_TIMEOUT_S, what=f"{prefix!r} from {sender.value}"))[0]
 
-    async def ended(self, number: int = 0) -> Talk:
-        """Waits until so many connections came before this one, and it is over."""
+    async def wait_closed(self, number: int = 0) -> TappedConnection:
+        """Wait until the connection with this index has closed, and return it."""
 
-        def found() -> Talk | None:
-            return self.talks[number] if len(self.talks) > number and self.talks[number].ended else None
+        def find() -> TappedConnection | None:
+            return (
+                self.connections[number] if len(self.connections) > number and self.connections[number].closed else None
+            )
 
-        talk = await eventually(found, within_s=HEARD_S, what=f"the end of connection {number}")
-        assert talk is not None
-        return talk
+        connection = await eventually(find, within_s=WAIT_TIMEOUT_S, what=f"connection {number} to close")
+        assert connection is not None
+        return connection
 
-    async def carry(self, dialler: trio.SocketStream) -> None:
-        """One connection, for as long as both sides are there."""
-        async with dialler:
+    async def serve(self, dialer: trio.SocketStream) -> None:
+        """Proxy one connection until it closes."""
+        async with dialer:
             try:
                 listener = await trio.open_tcp_stream("127.0.0.1", self._target)
             except OSError:
-                return  # nobody is at the other end
+                return  # the target is not listening
             async with listener:
-                talk = Talk({Side.DIALLER: dialler, Side.LISTENER: listener})
-                self.talks.append(talk)
+                connection = TappedConnection({Side.DIALER: dialer, Side.LISTENER: listener})
+                self.connections.append(connection)
                 async with trio.open_nursery() as nursery:
 
-                    async def pump(speaker: Side) -> None:
+                    async def pump(sender: Side) -> None:
                         try:
-                            await talk.pump(speaker, lambda: self.edit)
-                            await talk.finish(speaker)
+                            await connection.pump(sender, lambda: self.edit)
+                            await connection.send_eof_as(sender)
                         except (trio.BrokenResourceError, trio.ClosedResourceError):
                             nursery.cancel_scope.cancel()
 
-                    nursery.start_soon(pump, Side.DIALLER)
+                    nursery.start_soon(pump, Side.DIALER)
                     nursery.start_soon(pump, Side.LISTENER)
-                talk.ended = True
+                connection.closed = True
 
 
 @asynccontextmanager
-async def wiretap(target: int, *, edit: Edit | None = as_it_is) -> AsyncIterator[Wiretap]:
-    """A wire whose listening end is a free port."""
+async def wiretap(target: int, *, edit: Edit | None = pass_through) -> AsyncIterator[Wiretap]:
+    """Run a wiretap for `target` on a free port."""
     wire = Wiretap(target, edit)
     async with trio.open_nursery() as nursery:
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         wire.port = listeners[0].socket.getsockname()[1]
-        nursery.start_soon(trio.serve_listeners, wire.carry, listeners)
+        nursery.start_soon(trio.serve_listeners, wire.serve, listeners)
         yield wire
         nursery.cancel_scope.cancel()

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.kit.deployments import deployment
-from tests.kit.separate_networks import private_network
+from tests.kit.network_namespaces import private_network
 from tests.kit.servers import ServerKind
 from tests.operations.containers import ComposeProject
 
@@ -16,13 +16,13 @@ def host():
 
 @pytest.fixture
 def project(host, tmp_path):
-    with ComposeProject(tmp_path) as made:
-        yield made
+    with ComposeProject(tmp_path) as compose:
+        yield compose
 
 
 @pytest.fixture
 def originals(tmp_path):
     """An empty deployment of nats-servers."""
     (tmp_path / "originals").mkdir()
-    with deployment(ServerKind.REAL, tmp_path / "originals") as made:
-        yield made
+    with deployment(ServerKind.NATS_SERVER, tmp_path / "originals") as servers:
+        yield servers

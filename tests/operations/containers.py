@@ -20,7 +20,7 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 
 from tests.kit.eventually import eventually_blocking
-from tests.kit.separate_networks import separate_networks
+from tests.kit.network_namespaces import network_namespaces
 from tests.kit.servers import REPOSITORY
 from tests.kit.tools import find_tool
 from tests.operations.host import INSTALLED, installed_build, run, tcp_server
@@ -37,7 +37,7 @@ def instruction(name):
 
 
 def compose_config(*overrides, profiles=(), **environment):
-    files = [f"--file={name}" for name in ("docker-compose.yml", *(f"deploy/compose/{each}.yml" for each in overrides))]
+    files = [f"--file={name}" for name in ("docker-compose.yml", *(f"deploy/compose/{item}.yml" for item in overrides))]
     flags = [*files, "--env-file=/dev/null", *(f"--profile={name}" for name in profiles)]
     return json.loads(
         run(find_tool("docker-compose"), *flags, "config", "--format=json", cwd=REPOSITORY, **environment)
@@ -61,15 +61,15 @@ class Container:
         shared = {"/usr", "/bin", "/lib", "/lib64", sys.base_prefix, INSTALLED, TOOLS, image}
         mounts = [["-t", "proc", "proc", "/proc"], ["--bind", "/dev", "/dev"]]
         mounts += [
-            ["-t", "tmpfs", "tmpfs", each]
-            for each in service.get("tmpfs", [] if service.get("read_only") else ["/tmp"])
+            ["-t", "tmpfs", "tmpfs", item]
+            for item in service.get("tmpfs", [] if service.get("read_only") else ["/tmp"])
         ]
-        mounts += [["-r", "--bind", str(each), str(each)] for each in shared if os.path.exists(each)]
+        mounts += [["-r", "--bind", str(item), str(item)] for item in shared if os.path.exists(item)]
         mounts += [
-            ["-r" if each.get("read_only") else "-w", "--bind", str(volume(each)), each["target"]]
-            for each in service.get("volumes", ())
+            ["-r" if item.get("read_only") else "-w", "--bind", str(volume(item)), item["target"]]
+            for item in service.get("volumes", ())
         ]
-        script = [shlex.join(["mount", "--mkdir", *words, f"{root}{target}"]) for *words, target in mounts]
+        script = [shlex.join(["mount", "--mkdir", *args, f"{root}{target}"]) for *args, target in mounts]
         entrypoint = service.get("entrypoint") or json.loads(instruction("ENTRYPOINT")[0])
         command = [
             "env",
@@ -100,7 +100,7 @@ class Container:
 
     @property
     def pid(self):
-        """Of process 1 once it runs as the user; otherwise None."""
+        """The host PID of the container's init process, or None until it has dropped privileges."""
         with suppress(OSError, ValueError):
             pid = int(Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text())
             return pid if os.stat(f"/proc/{pid}").st_uid == int(USER) else None
@@ -137,7 +137,7 @@ class Container:
 
 
 class ComposeProject(ExitStack):
-    """Volumes and networks outlive `down`."""
+    """An emulated compose project. Volumes and networks persist after `down`."""
 
     HOSTS = ("init", "n1", "n2", "n3", "edge", "edge-streams", "prometheus")
 
@@ -145,7 +145,7 @@ class ComposeProject(ExitStack):
         super().__init__()
         self.folder, self.containers, self.services = folder, {}, {}
         self.images = {"natsfleet": str(installed_build())}
-        self.networks = self.enter_context(separate_networks(map(self.interface, self.HOSTS)))
+        self.networks = self.enter_context(network_namespaces(map(self.interface, self.HOSTS)))
         self._ports = {}
         self.callback(self.down)
 
@@ -159,7 +159,7 @@ class ComposeProject(ExitStack):
     def up(self, config):
         self.services = config["services"]
         order = TopologicalSorter(
-            {name: each.get("depends_on", ()) for name, each in self.services.items()}
+            {name: item.get("depends_on", ()) for name, item in self.services.items()}
         ).static_order()
         # Compose starts services in parallel, so one that waits for a health check delays no other.
         for name in sorted(order, key=lambda name: "service_healthy" in str(self.services[name].get("depends_on"))):
@@ -169,12 +169,12 @@ class ComposeProject(ExitStack):
                 elif need["condition"] == "service_completed_successfully":
                     self.until_completed(other)
             self.start(name)
-        self.until_healthy(*(name for name, each in self.services.items() if "test" in each.get("healthcheck", ())))
+        self.until_healthy(*(name for name, item in self.services.items() if "test" in item.get("healthcheck", ())))
 
     def start(self, name):
         service = self.services[name]
         interface = self.interface(service.get("network_mode", name).removeprefix("service:"))
-        hosts = "".join(f"{self.networks.address(self.interface(each))} {each}\n" for each in self.HOSTS)
+        hosts = "".join(f"{self.networks.address(self.interface(item))} {item}\n" for item in self.HOSTS)
         self.containers[name] = Container(
             service,
             self.images["natsfleet"],
@@ -204,7 +204,7 @@ class ComposeProject(ExitStack):
         assert self.containers[name].process.wait(90) == 0, self.containers[name].log.read_text()
 
     def stop(self, *names):
-        """With the stop signal, dependents first. Fails if Docker would have had to kill a container."""
+        """Send the stop signal, dependents first. Fail if Docker would have had to kill a container."""
         for is_dependent in (True, False):
             batch = [name for name in names if ("network_mode" in self.services[name]) == is_dependent]
             running = [name for name in batch if self.containers[name].process.poll() is None]
@@ -225,9 +225,9 @@ class ComposeProject(ExitStack):
             print(f"--- {name}\n{container.log.read_text()[-2500:]}")
         self.containers.clear()
 
-    def docker(self, words):
-        """The `docker` commands that a rolling upgrade uses. An image ID is the directory of a build."""
-        match words:
+    def docker(self, args):
+        """Emulate the `docker` commands of a rolling upgrade. An image ID is the directory of a build."""
+        match args:
             case ["compose", "config", "--format", "json"]:
                 return json.dumps({"services": self.services})
             case ["compose", "ps", "--all", "--quiet", name]:
@@ -238,9 +238,9 @@ class ComposeProject(ExitStack):
                 for name in names:
                     self.start(name)
             case ["compose", "exec", "-T", name, *command]:
-                done = self.containers[name].execute(*command)
-                assert done.returncode == 0, done.stderr
-                return done.stdout
+                result = self.containers[name].execute(*command)
+                assert result.returncode == 0, result.stderr
+                return result.stdout
             case ["image", "inspect", "--format", "{{.Id}}", "--", image]:
                 return self.images[image]
             case ["tag", image, name]:
@@ -253,7 +253,7 @@ class ComposeProject(ExitStack):
                 state = {"Status": "running" if container.process.poll() is None else "exited"}
                 return json.dumps([{"Image": container.image, "Config": config, "State": state}])
             case _:
-                raise AssertionError(f"unexpected: docker {words}")
+                raise AssertionError(f"unexpected: docker {args}")
 
 
 def _forward(address, client):

@@ -1,4 +1,4 @@
-"""What an operator has on the host: builds, commands and monitoring ports."""
+"""Builds, commands and monitoring requests on the operator's host."""
 
 import json
 import os
@@ -33,7 +33,7 @@ def installed_build():
 
 
 def derived_build(folder, *, starts=True, **release):
-    """A copy of the installed wheel with other constants in release.py, or with a JetStream role that cannot start."""
+    """Copy the installed wheel, overriding constants in release.py or breaking the JetStream role's startup."""
     [package] = installed_build().glob("lib/*/site-packages/services")
     shutil.copytree(package, folder / "services")
     constants = folder / "services/shared/telemetry/release.py"
@@ -53,8 +53,8 @@ def write_program(path, text):
 
 
 def run(*command, fails=False, cwd=None, stdin="", **environment):
-    """Both outputs of a command that has only PATH and these variables."""
-    done = subprocess.run(
+    """Run a command with only PATH and these variables set. Return its combined stdout and stderr."""
+    result = subprocess.run(
         list(map(str, command)),
         env={"PATH": os.environ["PATH"], **environment},
         cwd=cwd,
@@ -64,39 +64,39 @@ def run(*command, fails=False, cwd=None, stdin="", **environment):
         text=True,
         timeout=400,
     )
-    assert bool(done.returncode) == fails, f"{command} ended with {done.returncode}:\n{done.stdout}"
-    return done.stdout
+    assert bool(result.returncode) == fails, f"{command} exited with {result.returncode}:\n{result.stdout}"
+    return result.stdout
 
 
-def nats(*words, server="127.0.0.1:4222", fails=False):
+def nats(*args, server="127.0.0.1:4222", fails=False):
     return run(
-        find_tool("nats"), "--no-context", "--timeout=10s", "--server", server, *words, fails=fails, HOME="/nonexistent"
+        find_tool("nats"), "--no-context", "--timeout=10s", "--server", server, *args, fails=fails, HOME="/nonexistent"
     )
 
 
-def stored(stream, *flags, **where):
-    return json.loads(nats("stream", "info", stream, "--json", *flags, **where))["state"]["messages"]
+def message_count(stream, *flags, **options):
+    return json.loads(nats("stream", "info", stream, "--json", *flags, **options))["state"]["messages"]
 
 
-def page(port, path):
+def get_page(port, path):
     return probe(f"http://127.0.0.1:{port}{path}")
 
 
 def until_healthy(ports=MONITORS):
     eventually_blocking(
-        lambda: all(page(port, "/healthz").status == 200 for port in ports), what=f"/healthz on {ports}"
+        lambda: all(get_page(port, "/healthz").status == 200 for port in ports), what=f"/healthz on {ports}"
     )
 
 
 def versions():
-    """Of the three nodes; None for one that is down."""
-    found = [re.search(r'[{,]version="(.*?)"', page(port, "/metrics").text) for port in MONITORS]
-    return [match and match[1] for match in found]
+    """Return the versions of the three nodes, with None for a node that is down."""
+    matches = [re.search(r'[{,]version="(.*?)"', get_page(port, "/metrics").text) for port in MONITORS]
+    return [match and match[1] for match in matches]
 
 
 @contextmanager
 def tcp_server(address, serve):
-    """Calls `serve` with each connection, in a thread. Yields the port."""
+    """Call `serve` in a thread for each connection. Yield the port."""
 
     class Server(socketserver.ThreadingTCPServer):
         allow_reuse_address = daemon_threads = True
@@ -113,15 +113,15 @@ def tcp_server(address, serve):
 
 
 @contextmanager
-def substitute(path, handle):
-    """A program whose arguments go to `handle` in this process. It prints what that returns, or fails with its error."""
+def fake_program(path, handle):
+    """Install a program that forwards its arguments to `handle` in this process and prints the result or error."""
 
     def serve(link):
         try:
-            answer = [handle(json.loads(link.makefile().readline())) or "", None]
+            response = [handle(json.loads(link.makefile().readline())) or "", None]
         except Exception as error:
-            answer = ["", repr(error)]
-        link.sendall(json.dumps(answer).encode())
+            response = ["", repr(error)]
+        link.sendall(json.dumps(response).encode())
 
     with tcp_server(("127.0.0.1", 0), serve) as port:
         write_program(path, _FORWARDER.format(python=sys.executable, port=port))

@@ -1,4 +1,4 @@
-"""The cluster of `make cluster`, and an edge site beside it."""
+"""Runs the `make cluster` deployment and an edge site."""
 
 import os
 import subprocess
@@ -35,8 +35,8 @@ def plain_cluster(folder, build, script=REPOSITORY / "deploy/cluster/run"):
             assert process.poll() is None
             yield
         except BaseException:
-            for each in sorted(folder.glob("*.log")):
-                print(f"--- {each.name}\n{each.read_text()[-3000:]}")
+            for path in sorted(folder.glob("*.log")):
+                print(f"--- {path.name}\n{path.read_text()[-3000:]}")
             raise
 
 

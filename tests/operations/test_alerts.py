@@ -11,7 +11,7 @@ from tests.kit.servers import REPOSITORY
 from tests.kit.small_disks import fill, small_disk
 from tests.kit.tools import find_tool
 from tests.operations.containers import compose_config
-from tests.operations.host import nats, page, run, stored
+from tests.operations.host import get_page, message_count, nats, run
 
 PROMETHEUS = REPOSITORY / "deploy/prometheus"
 RULES = (PROMETHEUS / "alerts.yml").read_text()
@@ -19,13 +19,13 @@ EDGE = "127.0.0.1:4225"
 
 
 def query(expression):
-    response = page(9090, f"/api/v1/query?query={quote(expression)}")
+    response = get_page(9090, f"/api/v1/query?query={quote(expression)}")
     assert response.status != 400, response.text
     return json.loads(response.text)["data"]["result"] if response.status == 200 else []
 
 
 def alerts(selector=""):
-    return {each["metric"]["alertname"].removeprefix("Natsfleet") for each in query(f"ALERTS{selector}")}
+    return {sample["metric"]["alertname"].removeprefix("Natsfleet") for sample in query(f"ALERTS{selector}")}
 
 
 def until_firing(*names):
@@ -41,7 +41,10 @@ def test_promtool_covers_every_rule():
 
 
 def monitored_cluster(folder):
-    """There is no DNS server to find the edge site by. Outside `make faults`, intervals and `for` are shortened."""
+    """Return the compose configuration, with a static target for the edge site because there is no DNS server.
+
+    Outside `make faults`, scrape intervals and `for` durations are shortened.
+    """
     shutil.copytree(PROMETHEUS, folder)
     scraping = (folder / "prometheus.yml").read_text().replace('"n3:8222"', '"n3:8222", "edge:8222"')
     if not is_long_run():
@@ -61,7 +64,7 @@ def test_alerts_are_quiet_when_idle_and_fire_in_drills(project, tmp_path):
     project.until_completed("edge-streams")
     nats("consumer", "add", "EVENTS_edge", "worker", "--pull", "--defaults")
     nats("kv", "put", "settings", "colour", "blue")
-    eventually_blocking(lambda: stored("KV_settings", server=EDGE) == 1)
+    eventually_blocking(lambda: message_count("KV_settings", server=EDGE) == 1)
 
     panels = json.loads((REPOSITORY / "deploy/grafana/dashboards/natsfleet.json").read_text())["panels"]
     expressions = [target["expr"].replace("$__rate_interval", "1m") for panel in panels for target in panel["targets"]]
@@ -75,12 +78,12 @@ def test_alerts_are_quiet_when_idle_and_fire_in_drills(project, tmp_path):
     until_firing("LeafnodeMissing")
     project.start("edge")
     eventually_blocking(lambda: not alerts())
-    project.networks.part(project.interface("edge"), map(project.interface, ("n1", "n2", "n3")))
+    project.networks.partition(project.interface("edge"), map(project.interface, ("n1", "n2", "n3")))
     nats("publish", "--jetstream", "events.edge.door", "open", server=EDGE)
     assert "blue" in nats("kv", "get", "settings", "colour", server=EDGE)
     until_firing("SourceSilent", "HubUnreachable")
-    project.networks.mend()
-    eventually_blocking(lambda: stored("EVENTS_edge") == 1, within_s=180)
+    project.networks.heal()
+    eventually_blocking(lambda: message_count("EVENTS_edge") == 1, within_s=180)
 
     filler = fill(project.volume("n1"))
     until_firing("DiskFull")

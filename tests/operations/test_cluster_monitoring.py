@@ -1,4 +1,4 @@
-"""What the monitoring port and the `nats` CLI say about a cluster."""
+"""Cluster state as reported by the monitoring port and the `nats` CLI."""
 
 import socket
 import time
@@ -6,16 +6,16 @@ from contextlib import ExitStack
 
 import trio
 
-from services.shared.runtime.resource_limits import raise_descriptor_limit
-from tests.durability.operated import ACCOUNTS, Operated
+from services.shared.process.resource_limits import raise_descriptor_limit
+from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.kit.browser import browser
-from tests.kit.eventually import eventually, holds
-from tests.kit.jetstream import asker_at
-from tests.kit.jwts import Issuer, account_jwt, preloaded, trusting
+from tests.kit.eventually import consistently, eventually
+from tests.kit.jetstream import jetstream_client
+from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
 from tests.kit.tools import Tool
-from tests.operations.samples import take, url
+from tests.operations.samples import fetch, url
 
 
 async def until_page_has(server, path, text):
@@ -26,18 +26,18 @@ async def until_page_has(server, path, text):
     return await eventually(has_text, within_s=30, what=f"{text!r} in {path}")
 
 
-async def test_dead_node_shows_in_verdict_explanations_and_dashboard(fleet, tmp_path):
-    cluster = Operated(fleet).start()
+async def test_dead_node_appears_in_diagnostics_and_dashboard(fleet, tmp_path):
+    cluster = OperatedCluster(fleet).start()
     await cluster.seed(num_replicas=3)
     await cluster.seed("<b&amp;")
     verdicts = [(await until_page_has(fleet[name], "/safe-to-stop", '"safe": true')) for name in cluster.names]
-    assert {each.status for each in verdicts} == {200}
-    assert [stream["stream"] for each in verdicts for stream in each.json()["would_pause"]] == ["<b&amp;"]
+    assert {item.status for item in verdicts} == {200}
+    assert [stream["stream"] for item in verdicts for stream in item.json()["would_pause"]] == ["<b&amp;"]
     assert (await get(fleet["n1"], "/why/quorum")).json()["groups"] == []
 
     cluster.stop("n3")
     verdict = await get(fleet["n1"], "/safe-to-stop")
-    assert verdict.status == 503 and [each["stream"] for each in verdict.json()["would_lose_quorum"]] == ["", "ORDERS"]
+    assert verdict.status == 503 and [item["stream"] for item in verdict.json()["would_lose_quorum"]] == ["", "ORDERS"]
     await until_page_has(fleet["n1"], "/why/quorum?account=APP&stream=ORDERS", "2 of 3 replicas are healthy")
     async with browser(tmp_path / "profile") as page:
         await page.open(f"http://127.0.0.1:{fleet['n1'].monitor_port}/ui")
@@ -45,48 +45,48 @@ async def test_dead_node_shows_in_verdict_explanations_and_dashboard(fleet, tmp_
         groups = await page.evaluate("document.querySelector('#groups').textContent")
         assert "<b&amp;" in groups and "n3: the node is unreachable" in groups
         assert "jetstream" in await page.evaluate("document.querySelector('#nodes').textContent")
-        assert page.complaints == []
+        assert page.errors == []
     fleet.kill("n2")
     await until_page_has(fleet["n1"], "/why/stall?account=APP&stream=ORDERS", "has no leader")
 
 
 async def test_dashboard_expects_the_configured_routes_without_jetstream(fleet):
-    own, absent = (f"127.0.0.1:{port}" for port in free_ports(2))
+    local, absent = (f"127.0.0.1:{port}" for port in free_ports(2))
     fleet.start(
         "n1",
-        f'cluster {{ name: C, listen: "{own}", routes: ["nats://{own}", "nats://a:b@{absent}"] }}',
+        f'cluster {{ name: C, listen: "{local}", routes: ["nats://{local}", "nats://a:b@{absent}"] }}',
         monitoring=True,
     )
     await until_page_has(fleet["n1"], "/metrics", "natsfleet_routes_unreachable 1.0")
-    assert [each["name"] for each in (await get(fleet["n1"], "/ui/data")).json()["servers"]] == ["n1", absent]
+    assert [item["name"] for item in (await get(fleet["n1"], "/ui/data")).json()["servers"]] == ["n1", absent]
     assert (await get(fleet["n1"], "/safe-to-stop")).status == 200
 
 
 async def test_every_node_explains_a_stalled_consumer(fleet):
-    cluster = Operated(fleet).start()
+    cluster = OperatedCluster(fleet).start()
     await cluster.seed()
     path = "/why/stall?account=APP&stream=ORDERS&consumer=worker"
-    assert [(await get(fleet["n1"], each)).status for each in (path, "/why/stall", "/why/quorum?stream=X")] == [
+    assert [(await get(fleet["n1"], item)).status for item in (path, "/why/stall", "/why/quorum?stream=X")] == [
         404,
         400,
         404,
     ]
-    async with cluster.asker() as js:
-        await js.consumer("ORDERS", "worker", max_ack_pending=1)
+    async with cluster.client() as js:
+        await js.create_consumer("ORDERS", "worker", max_ack_pending=1)
         await until_page_has(fleet["n1"], path, "no client is pulling")
-        await take(js, "ORDERS", "worker", 1)
+        await fetch(js, "ORDERS", "worker", 1)
         await js.pull("ORDERS", "worker", 1)
         for name in cluster.names:
             await until_page_has(fleet[name], path, "max_ack_pending is reached")
 
 
 async def test_idle_replicas_pass_the_server_check(fleet, tmp_path):
-    await Operated(fleet).start().seed(num_replicas=3)
-    nats = Tool("nats", home=tmp_path, before=["-s", url(fleet["n1"])])
-    await holds(lambda: nats.run("server", "check", "jetstream", "--replica-seen-critical=3s"), for_s=10)
+    await OperatedCluster(fleet).start().seed(num_replicas=3)
+    nats = Tool("nats", home=tmp_path, base_args=["-s", url(fleet["n1"])])
+    await consistently(lambda: nats.run("server", "check", "jetstream", "--replica-seen-critical=3s"), for_s=10)
 
 
-async def test_idle_connections_are_closed_and_never_fail_the_health_check(fleet):
+async def test_idle_connections_do_not_block_health_check(fleet):
     raise_descriptor_limit()
     fleet.start("n1", "", monitoring=True)
     with ExitStack() as stack:
@@ -97,28 +97,30 @@ async def test_idle_connections_are_closed_and_never_fail_the_health_check(fleet
         assert idle.recv(1) == b""
 
 
-async def test_account_reports_have_one_answer_from_each_server(fleet, originals):
-    cluster = Operated(fleet).start()
+async def test_account_report_gets_one_response_per_server(fleet, originals):
+    cluster = OperatedCluster(fleet).start()
     routes = f'cluster {{ name: C, listen: "127.0.0.1:-1", routes: ["nats://{cluster.routes["n1"]}"] }}\n'
     originals.start("theirs", ACCOUNTS + routes)
     fleet.start("wide", ACCOUNTS + routes + "fleet { routers: 2 }")
-    async with cluster.asker("n2") as watcher, cluster.asker("n3", "sys"):
+    async with cluster.client("n2") as watcher, cluster.client("n3", "sys"):
         await watcher.client.subscribe("$SYS.>", sid="all")
         for server in (fleet["n1"], originals["theirs"], *[fleet["wide"]] * 3):
-            async with asker_at(server, "app") as js:
+            async with jetstream_client(server, "app") as js:
 
-                async def has_all_answers(js=js):
-                    inbox, answers = await js.send("$SYS.REQ.ACCOUNT.PING.CONNZ", b'{"auth": true, "acc": "SYS"}'), []
+                async def has_all_responses(js=js):
+                    inbox, responses = await js.send("$SYS.REQ.ACCOUNT.PING.CONNZ", b'{"auth": true, "acc": "SYS"}'), []
                     with trio.move_on_after(1):
                         while message := await js.client.expect_message():
-                            answers += [message.json()] if message.subject == inbox else []
-                    assert {client["account"] for each in answers for client in each["data"]["connections"]} <= {"APP"}
-                    return sorted(each["server"]["name"] for each in answers) == ["n1", "n2", "n3", "theirs", "wide"]
+                            responses += [message.json()] if message.subject == inbox else []
+                    assert {client["account"] for item in responses for client in item["data"]["connections"]} <= {
+                        "APP"
+                    }
+                    return sorted(item["server"]["name"] for item in responses) == ["n1", "n2", "n3", "theirs", "wide"]
 
-                await eventually(has_all_answers, within_s=30)
+                await eventually(has_all_responses, within_s=30)
 
 
-async def test_edge_cluster_shows_its_hub_only_if_configured_to(fleet):
+async def test_edge_monitors_hub_only_when_configured(fleet):
     leaf, route = (f"127.0.0.1:{port}" for port in free_ports(2))
     peer = f'{ACCOUNTS}cluster {{ name: E, listen: "127.0.0.1:-1", routes: ["nats://{route}"] }}\n'
     remotes = f'leafnodes {{ remotes: [{{ url: "nats://sys:sys@{leaf}", account: SYS }}] }}'
@@ -129,17 +131,19 @@ async def test_edge_cluster_shows_its_hub_only_if_configured_to(fleet):
     await until_page_has(fleet["hub"], "/connz?server=*", '"edge"')
     await until_page_has(fleet["edge"], "/connz?server=*", '"hub"')
     fleet.reload("edge", f"server_name: edge\n{edge}")
-    await until_page_has(fleet["edge"], "/varz?server=hub", "No server hub")
+    await until_page_has(fleet["edge"], "/varz?server=hub", "Unknown server hub")
     for name, other in (("edge", "peer"), ("peer", "edge")):
         assert set((await until_page_has(fleet[name], "/connz?server=*", f'"{other}"')).json()) == {"edge", "peer"}
         assert (await get(fleet[name], "/metrics?server=hub")).status == 404
         assert '"hub"' not in (await get(fleet[name], "/ui/data")).text
 
 
-async def test_expiry_of_an_account_jwt_is_a_metric(fleet):
+async def test_account_jwt_expiry_metric(fleet):
     operator, account, expires = Issuer("operator"), Issuer("account"), int(time.time()) + 3600
     fleet.start(
-        "n1", trusting(operator) + preloaded({account: account_jwt(account, operator, exp=expires)}), monitoring=True
+        "n1",
+        operator_config(operator) + resolver_preload_config({account: account_jwt(account, operator, exp=expires)}),
+        monitoring=True,
     )
     [line] = [line for line in (await get(fleet["n1"], "/metrics")).text.splitlines() if "account_jwt" in line]
     assert account.public in line and float(line.split()[-1]) == expires

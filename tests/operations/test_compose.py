@@ -10,7 +10,7 @@ import pytest
 from tests.kit.eventually import eventually_blocking, eventually_in_asyncio
 from tests.kit.tools import find_tool
 from tests.operations.containers import compose_config
-from tests.operations.host import installed_build, nats, page, run, stored
+from tests.operations.host import get_page, installed_build, message_count, nats, run
 
 ADD_ORDERS = ("stream", "add", "ORDERS", "--subjects=orders", "--replicas=3", "--defaults")
 NODES = ("n1", "n2", "n3")
@@ -62,10 +62,10 @@ def test_plain_cluster_fails_over_and_is_unhealthy_without_quorum(project):
     seed = system[1].read_text()
     project.down()
     project.up(compose_config())
-    assert (stored("ORDERS"), system[1].read_text()) == (1, seed)
+    assert (message_count("ORDERS"), system[1].read_text()) == (1, seed)
 
 
-def test_token_and_volumes_of_the_first_compose_file_keep_working(project):
+def test_legacy_compose_token_and_volumes_still_work(project):
     before, url = compose_config(NATS_TOKEN="secret"), "nats://secret@127.0.0.1:4222"
     for name in NODES:
         before["services"][name] |= {
@@ -79,7 +79,7 @@ def test_token_and_volumes_of_the_first_compose_file_keep_working(project):
 
     project.up(compose_config(profiles=["edge"], NATS_TOKEN="secret"))
     project.until_completed("edge-streams")
-    assert stored("ORDERS", server=url) == 1
+    assert message_count("ORDERS", server=url) == 1
     for port in (4222, 4225):
         assert "Authorization Violation" in nats("stream", "ls", server=f"127.0.0.1:{port}", fails=True)
     assert project.containers["n1"].execute("natsfleet", "admin", "check", "n2").returncode == 0
@@ -94,8 +94,8 @@ def test_each_role_restarts_in_its_own_container(project):
         project.start(role)
         project.until_healthy(*NODES)
         nats("publish", "--jetstream", "orders", role)
-        assert stored("ORDERS") == count
-    roles = re.findall(r'resident_memory_bytes{role="(\w+)"', page(8222, "/metrics").text)
+        assert message_count("ORDERS") == count
+    roles = re.findall(r'resident_memory_bytes{role="(\w+)"', get_page(8222, "/metrics").text)
     assert {"router", "jetstream", "monitor"} <= set(roles)
     project.stop("n1", "n1-router", "n1-jetstream", "n1-monitor")
 
@@ -107,7 +107,7 @@ def test_operator_mode_serves_an_edge_site_and_accounts_from_nsc(project, overri
     secrets = project.volume("secrets")
     assert "Authorization Violation" in nats("stream", "ls", fails=True)
     nats("publish", "--jetstream", "events.edge.door", "open", server="127.0.0.1:4225")
-    eventually_blocking(lambda: stored("EVENTS_edge", "--creds", secrets / "app.creds") == 1)
+    eventually_blocking(lambda: message_count("EVENTS_edge", "--creds", secrets / "app.creds") == 1)
     assert project.containers["n1"].execute("natsfleet", "admin", "drain", "n1").returncode == 0
 
     for command in (

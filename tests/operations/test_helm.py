@@ -1,17 +1,17 @@
-"""The image under the official Helm chart: its arguments, kind of configuration, probes and preStop hook."""
+"""The image works with the official Helm chart's arguments, configuration style, probes and preStop hook."""
 
 import json
 from contextlib import ExitStack
 
 from tests.operations.containers import instruction
-from tests.operations.host import MONITORS, installed_build, nats, page, run, until_healthy
+from tests.operations.host import MONITORS, get_page, installed_build, nats, run, until_healthy
 from tests.operations.plain_cluster import background
 
 ROUTES = ", ".join(f'"nats://127.0.0.1:{port}"' for port in (6222, 6223, 6224))
 
 
 def test_chart_starts_probes_and_stops_a_cluster(host, tmp_path):
-    program, *words = json.loads(instruction("ENTRYPOINT")[0])
+    program, *args = json.loads(instruction("ENTRYPOINT")[0])
     assert "/usr/local/bin/nats-server" in instruction("RUN")[0].split()
     (tmp_path / "nats-server").symlink_to(executable := installed_build() / "bin" / program)
     with ExitStack() as pods:
@@ -22,13 +22,11 @@ def test_chart_starts_probes_and_stops_a_cluster(host, tmp_path):
                 "jetstream": {{"store_dir": "data{n}", "max_file_store": 1Gi, "max_memory_store": 0}}
             }}""")
             pod = pods.enter_context(
-                background(
-                    [executable, *words, "--config", f"{n}.conf"], tmp_path / f"{n}.log", SERVER_NAME=f"nats-{n}"
-                )
+                background([executable, *args, "--config", f"{n}.conf"], tmp_path / f"{n}.log", SERVER_NAME=f"nats-{n}")
             )
         until_healthy()
         nats("kv", "add", "settings", "--replicas=3")
-        assert [page(port, f"/healthz?{probe}=true").status for probe in ("js-enabled-only", "js-server-only")] == [
+        assert [get_page(port, f"/healthz?{probe}=true").status for probe in ("js-enabled-only", "js-server-only")] == [
             200,
             200,
         ]

@@ -1,4 +1,4 @@
-"""deploy/rolling-upgrade on real nodes. `docker`, `systemctl` and `ssh` are substitutes that act on those nodes."""
+"""deploy/rolling-upgrade on real nodes, with fake `docker`, `systemctl` and `ssh` commands."""
 
 import asyncio
 import json
@@ -17,12 +17,12 @@ from tests.operations.containers import compose_config
 from tests.operations.host import (
     MONITORS,
     derived_build,
+    fake_program,
+    get_page,
     installed_build,
+    message_count,
     nats,
-    page,
     run,
-    stored,
-    substitute,
     versions,
     write_program,
 )
@@ -44,28 +44,28 @@ def build(tmp_path):
     return derived_build(tmp_path / "next", PRODUCT_VERSION=NEW, STORE_FORMAT_MAX=2)
 
 
-def add_stream(name, *flags, **where):
-    nats("stream", "add", name, f"--subjects={name}", "--defaults", *flags, **where)
-    nats("publish", "--jetstream", name, "kept", **where)
+def add_stream(name, *flags, **options):
+    nats("stream", "add", name, f"--subjects={name}", "--defaults", *flags, **options)
+    nats("publish", "--jetstream", name, "kept", **options)
 
 
 def test_j15_upgrade_and_rollback_lose_nothing_under_load(cluster, build):
-    def there_and_back():
+    def upgrade_and_roll_back():
         print(roll(cluster, "--to", build / "bin/natsfleet"))
         assert versions() == [NEW] * 3
         roll(cluster, "--rollback")
         assert versions() == [OLD] * 3
 
     with edge_site(cluster, installed_build()):
-        print("longest pauses:", asyncio.run(Workload().during(there_and_back)))
-    groups = json.loads(page(8222, "/ui/data").text)["groups"]
+        print("longest pauses:", asyncio.run(Workload().run_during(upgrade_and_roll_back)))
+    groups = json.loads(get_page(8222, "/ui/data").text)["groups"]
     assert Counter(group["leader"] for group in groups if group["stream"]) == {"n1": 1, "n2": 1, "n3": 1}
 
 
-def test_dry_run_and_refusals_touch_no_node(cluster, build):
+def test_dry_run_and_failed_checks_change_nothing(cluster, build):
     upgrade = ("--to", build / "bin/natsfleet")
     add_stream("CACHE", "--storage=memory")
-    assert "'$G > CACHE' is only in its memory" in roll(cluster, *upgrade, fails=True)
+    assert "'$G > CACHE' exists only in this node's memory" in roll(cluster, *upgrade, fails=True)
     add_stream("PAIR", "--replicas=2")
     assert "--allow-r2-pause" in roll(cluster, *upgrade, "--allow-memory-loss", fails=True)
     plan = roll(cluster, *upgrade, "--allow-memory-loss", "--allow-r2-pause", "--dry-run")
@@ -78,17 +78,17 @@ def test_dry_run_and_refusals_touch_no_node(cluster, build):
     assert versions() == [OLD, OLD, None]
 
 
-def test_build_that_does_not_start_leaves_the_cluster_serving(cluster):
+def test_broken_build_leaves_cluster_serving(cluster):
     add_stream("ORDERS", "--replicas=3")
     broken = derived_build(cluster / "broken", starts=False)
     output = roll(cluster, "--to", broken / "bin/natsfleet", "--timeout=60", fails=True)
     assert "n1.pid did not start" in output and versions() == [None, OLD, OLD]
     nats("publish", "--jetstream", "ORDERS", "meanwhile", server="127.0.0.1:4223")
     assert "replaced 1 node(s)" in roll(cluster, "--rollback")
-    assert (versions(), stored("ORDERS")) == ([OLD] * 3, 2)
+    assert (versions(), message_count("ORDERS")) == ([OLD] * 3, 2)
 
 
-def test_interrupted_upgrade_resumes_and_finalizing_rules_out_a_rollback(cluster, build):
+def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     add_stream("ORDERS", "--replicas=3")
     assert "already uses format 1" in roll(cluster, "--finalize")
     command = [ROLLING_UPGRADE, "processes", *NODE_FLAGS, "--to", build / "bin/natsfleet"]
@@ -98,7 +98,7 @@ def test_interrupted_upgrade_resumes_and_finalizing_rules_out_a_rollback(cluster
             script.kill()
     assert "before finalizing" in roll(cluster, "--finalize", fails=True)
     assert "replaced 2 node(s)" in run(*command, cwd=cluster)
-    assert (versions(), stored("ORDERS")) == ([NEW] * 3, 1)
+    assert (versions(), message_count("ORDERS")) == ([NEW] * 3, 1)
 
     assert "finalized at format 2" in roll(cluster, "--finalize")
     assert "cannot read format 2" in roll(cluster, "--rollback", fails=True)
@@ -111,18 +111,18 @@ def test_interrupted_upgrade_resumes_and_finalizing_rules_out_a_rollback(cluster
 
 
 @pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "roles"])
-def test_compose_nodes_are_replaced_only_with_their_own_environment(project, build, overrides, tmp_path):
+def test_compose_upgrade_requires_matching_environment(project, build, overrides, tmp_path):
     config, url = compose_config(*overrides, NATS_TOKEN="se$cret"), "nats://se$cret@127.0.0.1:4222"
     project.up(config)
     project.images["natsfleet:next"] = str(build)
     add_stream("ORDERS", "--replicas=3", server=url)
-    with substitute(tmp_path / "bin/docker", project.docker) as path:
+    with fake_program(tmp_path / "bin/docker", project.docker) as path:
         upgrade = (ROLLING_UPGRADE, "compose", "--to=natsfleet:next")
         project.services = compose_config(*overrides)["services"]
-        assert "another NATS_TOKEN" in run(*upgrade, cwd=tmp_path, PATH=path, fails=True)
+        assert "a different NATS_TOKEN" in run(*upgrade, cwd=tmp_path, PATH=path, fails=True)
         project.services = config["services"]
         run(*upgrade, cwd=tmp_path, PATH=path)
-    assert (versions(), stored("ORDERS", server=url)) == ([NEW] * 3, 1)
+    assert (versions(), message_count("ORDERS", server=url)) == ([NEW] * 3, 1)
 
 
 def test_systemd_units_are_replaced_through_their_links(cluster, build):
@@ -131,20 +131,20 @@ def test_systemd_units_are_replaced_through_their_links(cluster, build):
         (cluster / f"{unit} link").symlink_to(installed_build())
         processes.current_build(node)
 
-    def systemctl(words):
-        node, program = units[words[-1]], f"{cluster}/{words[-1]} link/bin/natsfleet"
+    def systemctl(args):
+        node, program = units[args[-1]], f"{cluster}/{args[-1]} link/bin/natsfleet"
         return {
             "stop": lambda: processes.stop(node),
             "start": lambda: processes.start(node, program),
             "show --value --property=ExecStart": lambda: f"{{ path={program} }}",
             "show --value --property=ActiveState": lambda: "active",
-        }[" ".join(words[:-1])]()
+        }[" ".join(args[:-1])]()
 
     write_program(cluster / "bin/ssh", '#!/bin/sh\nshift 4\nexec env -i PATH="$PATH" sh -c "$*"\n')
     nodes = [
         f"--node={unit}=http://127.0.0.1:{port}" for unit, port in zip(("n1", "n2", "far:n3"), MONITORS, strict=True)
     ]
-    with substitute(cluster / "bin/systemctl", systemctl) as path:
+    with fake_program(cluster / "bin/systemctl", systemctl) as path:
         upgrade = (ROLLING_UPGRADE, "systemd", *nodes, f"--link={cluster}/{{unit}} link", "--to", build)
         assert "user of the system account" in run(*upgrade, cwd=cluster, PATH=path, fails=True)
         run(*upgrade, cwd=cluster, PATH=path, NATS_NKEY=str(cluster / "secrets/system.nk"))

@@ -1,7 +1,7 @@
-"""Measures the pauses of an upgrade and a rollback beside nats-server: `python -m tests.operations.upgrade_pauses [BUILD]`.
+"""Compares upgrade and rollback pauses with nats-server: `python -m tests.operations.upgrade_pauses [BUILD]`.
 
 Both run the shipped configurations and the same workload. BUILD is the virtual environment to upgrade from. nats-server
-goes from 2.14 to 2.15 and back, by lame duck mode and /healthz.
+goes from 2.14 to 2.15 and back, using lame duck mode and /healthz.
 """
 
 import asyncio
@@ -13,8 +13,8 @@ from pathlib import Path
 
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
-from tests.kit.separate_networks import private_network
-from tests.kit.servers import REPOSITORY, find_real_server
+from tests.kit.network_namespaces import private_network
+from tests.kit.servers import REPOSITORY, find_nats_server
 from tests.kit.tools import find_tool
 from tests.operations.host import derived_build, installed_build, until_healthy, write_program
 from tests.operations.plain_cluster import edge_site, plain_cluster, roll
@@ -24,24 +24,24 @@ from tests.operations.workload import Workload
 def natsfleet(folder):
     old = Path(sys.argv[1]).absolute() if sys.argv[1:] else derived_build(folder / "old", PRODUCT_VERSION="0.0.9")
 
-    def there_and_back():
+    def upgrade_and_roll_back():
         roll(folder, "--to", installed_build() / "bin/natsfleet")
         roll(folder, "--rollback")
 
     with plain_cluster(folder, old), edge_site(folder, old):
-        return asyncio.run(Workload().during(there_and_back))
+        return asyncio.run(Workload().run_during(upgrade_and_roll_back))
 
 
 def nats_server(folder):
     ours = installed_build() / "bin/natsfleet"
-    for name, server in (("old", find_tool("nats-server-2.14")), ("new", find_real_server())):
+    for name, server in (("old", find_tool("nats-server-2.14")), ("new", find_nats_server())):
         cases = f'server) shift; exec {folder}/{name}/nats-server "$@";; status) ;; *) {ours} "$@"'
         write_program(folder / name / "bin/natsfleet", f"#!/bin/sh\ncase $1 in {cases};; esac\n")
         (folder / name / "nats-server").symlink_to(server)
     base = shutil.copytree(REPOSITORY / "deploy/cluster", folder / "configs") / "base.conf"
     base.write_text(re.sub(r"(?m)^fleet .*", "", base.read_text()))
 
-    def there_and_back():
+    def upgrade_and_roll_back():
         processes = Processes({})
         for build in ("new", "old"):
             for node in (Node(str(folder / f"n{number}.pid"), "") for number in (1, 2, 3)):
@@ -51,7 +51,7 @@ def nats_server(folder):
                 until_healthy()
 
     with plain_cluster(folder, folder / "old", base.with_name("run")), edge_site(folder, folder / "old"):
-        return asyncio.run(Workload().during(there_and_back))
+        return asyncio.run(Workload().run_during(upgrade_and_roll_back))
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ from itertools import pairwise
 import nats
 from nats.js.api import ConsumerConfig
 
-from tests.kit.eventually import eventually_in_asyncio, paced
+from tests.kit.eventually import eventually_in_asyncio, rate_limited_count
 
 RATE = 50
 TIMEOUT_S = 0.5
@@ -25,11 +25,14 @@ class Workload:
         self._times = defaultdict(list)
         self._numbers = defaultdict(set)
 
-    async def during(self, operation):
-        """Runs a blocking operation under load and checks that nothing was lost. Returns the longest pause by activity."""
+    async def run_during(self, operation):
+        """Run a blocking operation under load and check that nothing was lost.
+
+        Return the longest pause per activity.
+        """
         js = (await self._connect(HUB)).jetstream()
         await js.add_stream(name="ORDERS", subjects=["orders"], num_replicas=3)
-        others = [asyncio.create_task(each) for each in await self._receivers()]
+        receivers = [asyncio.create_task(item) for item in await self._receivers()]
         edge = (await self._connect(["nats://127.0.0.1:4225"])).jetstream()
         publishers = asyncio.gather(
             self._publish("publish", js, "orders"), self._publish("edge publish", edge, "events.edge.a")
@@ -46,14 +49,14 @@ class Workload:
                 assert (await js.stream_info(stream)).state.messages == len(self._numbers[activity])
         finally:
             print({name: len(numbers) for name, numbers in self._numbers.items()})
-            for task in (publishers, *others):
+            for task in (publishers, *receivers):
                 task.cancel()
             await asyncio.gather(*(client.close() for client in self._clients), return_exceptions=True)
         gaps = {
             name: [b - a for a, b in pairwise([*times, end]) if b > start and a < end]
             for name, times in self._times.items()
         }
-        return {name: round(max(each), 2) for name, each in sorted(gaps.items())}
+        return {name: round(max(item), 2) for name, item in sorted(gaps.items())}
 
     async def _is_flowing(self):
         return len(self._times) == 6
@@ -67,7 +70,7 @@ class Workload:
 
     async def _connect(self, servers):
         async def ignore(error):
-            """Lost connections are the point of the drill."""
+            """Disconnects are expected during the drill."""
 
         first = len(self._clients) % len(servers)
         client = await nats.connect(
@@ -97,19 +100,19 @@ class Workload:
                 stream=stream,
                 durable="push",
                 config=ConsumerConfig(ack_wait=2),
-                cb=partial(self._take, activity),
+                cb=partial(self._on_message, activity),
                 manual_ack=True,
             )
         subscription = await pull.jetstream().pull_subscribe("orders", "pull", config=ConsumerConfig(ack_wait=2))
         return self._pull(subscription), self._request(requester)
 
-    async def _take(self, activity, message):
+    async def _on_message(self, activity, message):
         self._count(activity, message.data)
         await message.ack()
 
     async def _publish(self, activity, js, subject):
         number = 1
-        async for _ in paced(RATE):
+        async for _ in rate_limited_count(RATE):
             with suppress(*TRANSIENT):
                 await js.publish(subject, b"%d" % number, timeout=TIMEOUT_S, headers={"Nats-Msg-Id": str(number)})
                 self._count(activity, number)
@@ -118,12 +121,12 @@ class Workload:
                     return
 
     async def _pull(self, subscription):
-        async for _ in paced(10 * RATE):
+        async for _ in rate_limited_count(10 * RATE):
             with suppress(*TRANSIENT):
                 for message in await subscription.fetch(1, timeout=TIMEOUT_S):
-                    await self._take("pull", message)
+                    await self._on_message("pull", message)
 
     async def _request(self, client):
-        async for number in paced(RATE):
+        async for number in rate_limited_count(RATE):
             with suppress(*TRANSIENT):
                 self._count("request", (await client.request("echo", b"%d" % number, timeout=TIMEOUT_S)).data)

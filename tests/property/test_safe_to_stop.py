@@ -1,38 +1,36 @@
-"""The verdict of `/safe-to-stop` against a model of Raft, over generated cluster states.
+"""Check `/safe-to-stop` against a Raft model over generated cluster states.
 
-The model has the truth; nodes report only what they can see. A leader may not have noticed a failure yet, a deposed
-leader may still think that it leads, and a node may not know of a new stream.
+The model holds the true state, while nodes report only their local view. A leader may not have noticed a failure yet, a
+deposed leader may still act as leader, and a node may not know about a new stream.
 """
 
 import random
 from collections import Counter
 from itertools import combinations
 
-from services.monitor.cluster.safe_stop import judge_stop
-from services.shared.member.reports import Follower, Group, JetStreamReport, Replica
+from services.monitor.cluster.safe_stop import check_safe_to_stop
+from services.shared.system.reports import Follower, Group, JetStreamReport, Replica
 
 STATES = 3000
 
 
 class ModelGroup:
-    def __init__(self, chance, stream, nodes, fault):
+    def __init__(self, rng, stream, nodes, fault):
         self.stream = stream
-        self.voters = (
-            sorted(chance.sample(nodes, min(chance.choice([1, 2, 3, 3, 3, 3, 5]), len(nodes)))) if stream else nodes
-        )
-        self.old_voters = chance.sample(nodes, 3) if fault() else []
+        self.voters = sorted(rng.sample(nodes, min(rng.choice([1, 2, 3, 3, 3, 3, 5]), len(nodes)))) if stream else nodes
+        self.old_voters = rng.sample(nodes, 3) if fault() else []
         self.peers = sorted({*self.voters, *self.old_voters, *(node for node in nodes if fault() and fault())})
-        self.leader = "" if fault() else chance.choice(self.voters)
+        self.leader = "" if fault() else rng.choice(self.voters)
         followers = [node for node in self.peers if node != self.leader]
-        self.faults = {node: chance.choice(["behind", "wiped", "deposed", "unaware"]) for node in followers if fault()}
+        self.faults = {node: rng.choice(["behind", "wiped", "deposed", "unaware"]) for node in followers if fault()}
 
     def view(self, node):
         fault = self.faults.get(node)
         leader = node if fault == "deposed" else self.leader
         others = [
-            Follower(each, fault == "deposed" or self.faults.get(each) != "behind")
-            for each in self.peers
-            if each != node
+            Follower(peer, fault == "deposed" or self.faults.get(peer) != "behind")
+            for peer in self.peers
+            if peer != node
         ]
         replica = Replica(
             problem="not a voter" if fault == "wiped" or node not in self.voters else "" if leader else "no leader",
@@ -52,16 +50,16 @@ class ModelGroup:
 
 class Model:
     def __init__(self, seed):
-        chance = random.Random(seed)
-        rate = chance.choice([0.02, 0.06, 0.15])
+        rng = random.Random(seed)
+        rate = rng.choice([0.02, 0.06, 0.15])
 
         def fault():
-            return chance.random() < rate
+            return rng.random() < rate
 
-        self.nodes = [f"n{number}" for number in range(1, chance.choice([3, 3, 4, 5, 7]) + 1)]
-        self.faults = {node: chance.choice(["down", "lame duck", "full"]) for node in self.nodes[1:] if fault()}
+        self.nodes = [f"n{number}" for number in range(1, rng.choice([3, 3, 4, 5, 7]) + 1)]
+        self.faults = {node: rng.choice(["down", "lame duck", "full"]) for node in self.nodes[1:] if fault()}
         self.cuts = [set(pair) for pair in combinations(self.nodes, 2) if fault()]
-        self.groups = [ModelGroup(chance, name, self.nodes, fault) for name in ("", "A", "B")]
+        self.groups = [ModelGroup(rng, name, self.nodes, fault) for name in ("", "A", "B")]
 
     def reachable(self, node):
         return [other for other in self.nodes if self.faults.get(other) != "down" and {node, other} not in self.cuts]
@@ -78,28 +76,28 @@ class Model:
         )
 
     def can_commit(self, group, *, without=""):
-        """Whether some replica reaches a majority of intact replicas in the new and in the old configuration."""
+        """Return whether some replica reaches a quorum of intact replicas in both the old and new configuration."""
         broken = {node for node, fault in group.faults.items() if fault != "unaware" or group.stream}
         intact = {*group.voters, *group.old_voters} - {without, *self.faults, *broken}
         configurations = [set(voters) for voters in (group.voters, group.old_voters) if voters]
         return any(
-            all(2 * len(each & intact & set(self.reachable(node))) > len(each) for each in configurations)
+            all(2 * len(config & intact & set(self.reachable(node))) > len(config) for config in configurations)
             for node in intact
         )
 
 
-def test_no_yes_costs_a_group_its_quorum():
+def test_safe_result_never_loses_quorum():
     outcomes = Counter()
     for seed in range(STATES):
         model = Model(seed)
-        verdict = judge_stop([model.report(node) for node in model.reachable("n1")])
-        paused = {each.stream for each in verdict.would_pause}
+        result = check_safe_to_stop([model.report(node) for node in model.reachable("n1")])
+        paused = {entry.stream for entry in result.would_pause}
         assert all(group.peers == ["n1"] for group in model.groups if group.stream in paused), seed
         harmed = {
             group.stream
             for group in model.groups
             if model.can_commit(group) and not model.can_commit(group, without="n1")
         }
-        assert not (verdict.safe and harmed - paused), seed
-        outcomes[verdict.safe, bool(harmed - paused)] += 1
+        assert not (result.safe and harmed - paused), seed
+        outcomes[result.safe, bool(harmed - paused)] += 1
     assert min(outcomes[True, False], outcomes[False, True]) > STATES // 6, outcomes

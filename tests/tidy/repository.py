@@ -1,8 +1,7 @@
-"""The source tree as the tidy tests see it, and the exemptions from its rules.
+"""Source tree access and rule exemptions for the repository lint tests.
 
-A rule collects what offends against it, by path, and hands that to `forbid`. An offender passes when
-`exemptions.toml` lists it under the rule, with a date and a reason; an entry that exempts nothing fails, so the list only
-ever holds what is still true.
+Each rule collects its violations by path and passes them to `forbid`. A violation is allowed if `exemptions.toml` lists
+it with a date and a reason. Unused exemptions fail the test, so the list cannot go stale.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ EXEMPTIONS: Final = Path(__file__).with_name("exemptions.toml")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Exemption:
-    """One entry: this path may break this rule."""
+    """Allows one path to violate one rule."""
 
     rule: str
     path: str
@@ -33,48 +32,53 @@ class Exemption:
 
 @cache
 def exemptions() -> tuple[Exemption, ...]:
-    """All entries of `exemptions.toml`."""
+    """Return all entries in `exemptions.toml`."""
     return tuple(Exemption(**row) for row in tomllib.loads(EXEMPTIONS.read_text(encoding="utf-8"))["exemption"])
 
 
-def forbid(rule: str, offenders: Mapping[str, str]) -> None:
-    """Fails for each path in `offenders` (path to what is wrong) that is not exempted, and for idle exemptions."""
+def forbid(rule: str, violations: Mapping[str, str]) -> None:
+    """Fail if any of `violations` (path to description) is not exempt, or if an exemption for this rule is unused."""
     exempted = {entry.path for entry in exemptions() if entry.rule == rule}
-    wrong = [f"{path}: {what}" for path, what in sorted(offenders.items()) if path not in exempted]
-    idle = [f"{path}: no longer breaks the rule {rule!r}; remove it from {EXEMPTIONS.name}"
-            for path in sorted(exempted - offenders.keys())]  # fmt: skip
-    assert not wrong and not idle, "\n" + "\n".join(wrong + idle)
+    failures = [f"{path}: {problem}" for path, problem in sorted(violations.items()) if path not in exempted]
+    stale = [
+        f"{path}: no longer breaks the rule {rule!r}; remove it from {EXEMPTIONS.name}"
+        for path in sorted(exempted - violations.keys())
+    ]
+    assert not failures and not stale, "\n" + "\n".join(failures + stale)
 
 
 @cache
 def files() -> tuple[str, ...]:
-    """Every file that belongs to the repository, tracked or about to be, as a path from its root."""
+    """Return the relative paths of all tracked files and all untracked files that are not ignored."""
     listed = subprocess.run(
         ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"],
-        cwd=ROOT, capture_output=True, text=True, check=True,
-    )  # fmt: skip
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     return tuple(sorted(path for path in set(listed.stdout.split("\0")) if path and (ROOT / path).is_file()))
 
 
-def paths(*folders: str, suffix: str) -> list[str]:
-    """The files below these folders whose name ends in `suffix`."""
-    return [path for path in files() if path.endswith(suffix) and path.startswith(tuple(f"{f}/" for f in folders))]
+def paths(*directories: str, suffix: str) -> list[str]:
+    """Return the files under these directories whose names end in `suffix`."""
+    return [path for path in files() if path.endswith(suffix) and path.startswith(tuple(f"{f}/" for f in directories))]
 
 
 @cache
 def text(path: str) -> str:
-    """What a file holds; bytes that are not UTF-8 become replacement characters."""
+    """Return a file's contents, replacing invalid UTF-8."""
     return (ROOT / path).read_text(encoding="utf-8", errors="replace")
 
 
 @cache
 def tree(path: str) -> ast.Module:
-    """A Python file, parsed."""
+    """Parse a Python file."""
     return ast.parse(text(path), filename=path)
 
 
 def imports(path: str) -> Iterator[tuple[str, int]]:
-    """The modules that a Python file imports anywhere, each with its line: `a.b` for `from a import b`, too."""
+    """Yield (module, line) for every import in a file. `from a import b` yields both `a` and `a.b`."""
     for node in ast.walk(tree(path)):
         if isinstance(node, ast.Import):
             yield from ((alias.name, node.lineno) for alias in node.names)
@@ -84,10 +88,10 @@ def imports(path: str) -> Iterator[tuple[str, int]]:
 
 
 def module_name(path: str) -> str:
-    """`services/router/app.py` as `services.router.app`, a package's `__init__.py` as the package."""
+    """Convert a path such as `services/router/app.py` to its module name."""
     return path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")
 
 
 def without_rust_tests(source: str) -> str:
-    """Rust source up to its `#[cfg(test)]` module."""
+    """Return the Rust source that precedes its `#[cfg(test)]` module."""
     return source.partition("\n#[cfg(test)]\nmod ")[0]

@@ -1,4 +1,4 @@
-"""Each dependency has a line in docs/dependencies.md that says why, and nothing else has one."""
+"""Check that docs/dependencies.md lists exactly the project's dependencies, each with a reason."""
 
 from __future__ import annotations
 
@@ -10,15 +10,19 @@ from tests.tidy.repository import paths, text
 
 
 def python_dependencies() -> set[str]:
-    """What pyproject.toml asks for, build and test tools included."""
+    """Return the dependencies in pyproject.toml, including build and test tools."""
     manifest = tomllib.loads(text("pyproject.toml"))
     project = manifest["project"]
-    wanted = [*project["dependencies"], *project["optional-dependencies"]["dev"], *manifest["build-system"]["requires"]]
-    return {_name(requirement) for requirement in wanted}
+    requirements = [
+        *project["dependencies"],
+        *project["optional-dependencies"]["dev"],
+        *manifest["build-system"]["requires"],
+    ]
+    return {_name(requirement) for requirement in requirements}
 
 
 def rust_dependencies() -> set[str]:
-    """What the crates of the workspace ask for, other than each other."""
+    """Return the external dependencies of the workspace's crates."""
     names: set[str] = set()
     for path in paths("engine", "bench", suffix="Cargo.toml"):
         manifest: dict[str, Any] = tomllib.loads(text(path))
@@ -30,7 +34,7 @@ def rust_dependencies() -> set[str]:
 
 
 def documented(heading: str) -> set[str]:
-    """The names in the tables below a heading of docs/dependencies.md."""
+    """Return the dependencies listed under a heading in docs/dependencies.md."""
     section = text("docs/dependencies.md").partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     rows = re.findall(r"^\| `([^`]+)` \| \S.{15,}", section, re.MULTILINE)
     assert len(set(rows)) == len(rows), f"{heading}: a dependency is listed twice"
@@ -49,9 +53,9 @@ def test_every_rust_dependency_has_a_reason() -> None:
     assert documented("Rust") == rust_dependencies()
 
 
-def test_every_python_dependency_is_pinned_in_the_lock() -> None:
+def test_python_dependencies_are_pinned() -> None:
     locked = [line for line in text("requirements.lock").splitlines() if line and not line.startswith("#")]
-    loose = [line for line in locked if not re.fullmatch(r"[A-Za-z0-9._-]+==[0-9][A-Za-z0-9.!+]*", line)]
-    assert not loose, f"not pinned: {loose}"
+    unpinned = [line for line in locked if not re.fullmatch(r"[A-Za-z0-9._-]+==[0-9][A-Za-z0-9.!+]*", line)]
+    assert not unpinned, f"not pinned: {unpinned}"
     names = {_name(line).lower().replace("_", "-") for line in locked}
     assert {name.lower().replace("_", "-") for name in python_dependencies()} <= names

@@ -1,4 +1,4 @@
-"""The list of exemptions is well formed."""
+"""Validate `exemptions.toml`."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from tests.tidy.repository import ROOT, exemptions
 def test_every_exemption_has_a_file_a_date_and_a_reason() -> None:
     for entry in exemptions():
         assert (ROOT / entry.path).exists(), f"{entry.path} does not exist"
-        assert type(entry.since) is datetime.date, f"{entry.path}: wanted a date, found {entry.since!r}"
-        assert len(entry.reason.split()) >= 4, f"{entry.path}: the reason {entry.reason!r} says nothing"
+        assert type(entry.since) is datetime.date, f"{entry.path}: expected a date, found {entry.since!r}"
+        assert len(entry.reason.split()) >= 4, f"{entry.path}: the reason {entry.reason!r} is too short"
 
 
 def test_no_exemption_is_listed_twice() -> None:

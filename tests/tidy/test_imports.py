@@ -1,48 +1,79 @@
-"""What import contracts (`.importlinter`) cannot say: the world outside, the native module, dead modules."""
+"""Import rules that `.importlinter` cannot express: I/O modules, the native module and unused modules."""
 
 from __future__ import annotations
 
 import ast
 import re
+from configparser import ConfigParser
 from typing import Final
 
 from tests.tidy.repository import forbid, imports, module_name, paths, text, tree
 
-WORLD: Final = frozenset(
-    {"trio", "anyio", "asyncio", "socket", "ssl", "select", "selectors", "threading", "multiprocessing", "concurrent",
-     "subprocess", "random", "secrets", "uuid", "time"}
-)  # fmt: skip
-"""Modules that wait, draw lots or read the clock."""
-
-ATTRIBUTES: Final = frozenset(
-    {"os.environ", "os.getenv", "os.urandom", "os.getrandom", "os.fork", "os.system", "os.popen", "datetime.now",
-     "datetime.utcnow", "datetime.today", "date.today"}
-)  # fmt: skip
-"""The same, hidden in modules that are otherwise harmless."""
-
-MAY_TOUCH_THE_WORLD: Final = re.compile(
-    r"services/(shared/runtime/.*|cli/.*|tools/.*|.*/?(app|__main__|[a-z0-9_]+_loop)\.py)", re.ASCII
+IO_MODULES: Final = frozenset(
+    {
+        "trio",
+        "anyio",
+        "asyncio",
+        "socket",
+        "ssl",
+        "select",
+        "selectors",
+        "threading",
+        "multiprocessing",
+        "concurrent",
+        "subprocess",
+        "random",
+        "secrets",
+        "uuid",
+        "time",
+    }
 )
+"""Modules that block, generate random values or read the clock."""
+
+IO_ATTRIBUTES: Final = frozenset(
+    {
+        "os.environ",
+        "os.getenv",
+        "os.urandom",
+        "os.getrandom",
+        "os.fork",
+        "os.system",
+        "os.popen",
+        "datetime.now",
+        "datetime.utcnow",
+        "datetime.today",
+        "date.today",
+    }
+)
+"""Attributes with such side effects in modules that are otherwise allowed."""
 
 
-def _world(path: str) -> list[str]:
-    touched = [f"{name} (line {line})" for name, line in imports(path) if name.split(".")[0] in WORLD]
+def _is_in_io_layer(path: str) -> bool:
+    """Return whether the sans-IO import contract lists the module or one of its packages."""
+    contracts = ConfigParser()
+    contracts.read_string(text(".importlinter"))
+    allowed = contracts["importlinter:contract:sans-io"]["allowed_importers"].split()
+    return any(f"{module_name(path)}.".startswith(f"{name}.") for name in allowed)
+
+
+def _find_io_uses(path: str) -> list[str]:
+    uses = [f"{name} (line {line})" for name, line in imports(path) if name.split(".")[0] in IO_MODULES]
     for node in ast.walk(tree(path)):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
             name = f"{node.value.id}.{node.attr}"
-            touched += [f"{name} (line {node.lineno})"] if name in ATTRIBUTES else []
-    return touched
+            uses += [f"{name} (line {node.lineno})"] if name in IO_ATTRIBUTES else []
+    return uses
 
 
-def test_only_loops_and_the_runtime_touch_the_world() -> None:
-    deciding = [path for path in paths("services", suffix=".py") if not MAY_TOUCH_THE_WORLD.fullmatch(path)]
-    touched = {path: _world(path) for path in deciding}
-    forbid("world", {path: "touches " + ", ".join(names) for path, names in touched.items() if names})
+def test_io_is_limited_to_allowed_modules() -> None:
+    sans_io = [path for path in paths("services", suffix=".py") if not _is_in_io_layer(path)]
+    uses = {path: _find_io_uses(path) for path in sans_io}
+    forbid("world", {path: "uses " + ", ".join(names) for path, names in uses.items() if names})
 
 
 def test_only_the_engine_package_imports_the_native_module() -> None:
     users = {
-        path: "imports _native; services.shared.engine is its only door"
+        path: "imports _native; use services.shared.engine instead"
         for path in paths("services", "bench", suffix=".py")
         if not path.startswith("services/shared/engine/")
         and any("_native" in name.split(".") for name, _ in imports(path))
@@ -50,29 +81,32 @@ def test_only_the_engine_package_imports_the_native_module() -> None:
     forbid("native", users)
 
 
-def test_nothing_of_the_product_imports_tests_or_the_benchmark() -> None:
-    forbid("outside", {
-        path: f"imports {name} (line {line})"
-        for path in paths("services", suffix=".py")
-        for name, line in imports(path)
-        if name.split(".")[0] in ("tests", "bench", "spec")
-    })  # fmt: skip
+def test_services_do_not_import_tests_or_bench() -> None:
+    forbid(
+        "outside",
+        {
+            path: f"imports {name} (line {line})"
+            for path in paths("services", suffix=".py")
+            for name, line in imports(path)
+            if name.split(".")[0] in ("tests", "bench", "spec")
+        },
+    )
 
 
-def test_no_module_is_dead() -> None:
+def test_no_unused_modules() -> None:
     modules = paths("services", suffix=".py")
     imported = {name for path in modules for name, _ in imports(path)}
-    named = "".join(text(path) for path in [*modules, "pyproject.toml"])
+    sources = "".join(text(path) for path in [*modules, "pyproject.toml"])
     dead = {
-        path: "is imported by nobody in services"
+        path: "is not imported anywhere in services"
         for path in modules
         if not path.endswith("__init__.py")
         and module_name(path) not in imported
-        and not re.search(rf'"{re.escape(module_name(path))}[":]', named)
+        and not re.search(rf'"{re.escape(module_name(path))}[":]', sources)
     }
     forbid("dead", dead)
 
 
-def test_nothing_lives_directly_among_the_shared_libraries() -> None:
+def test_shared_has_no_top_level_modules() -> None:
     direct = [path for path in paths("services/shared", suffix=".py") if path.count("/") == 2]
     assert direct == ["services/shared/__init__.py"]

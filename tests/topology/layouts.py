@@ -38,7 +38,7 @@ IN_HUB_DOMAIN = "jetstream { enabled: false, domain: hub }\n"
 UNLIMITED_JETSTREAM = {"mem_storage": -1, "disk_storage": -1, "streams": -1, "consumer": -1}
 
 
-def imported(site):
+def via_import(site):
     return replace(site, login=GUEST, api="APP.API")
 
 
@@ -47,14 +47,14 @@ def addresses(*names):
 
 
 def remotes(address, users=("app",)):
-    each = ", ".join(f'{{url: "nats://{user}:{user}@{address}", account: {user.upper()}}}' for user in users)
-    return f"leafnodes {{ remotes: [{each}] }}\n"
+    entries = ", ".join(f'{{url: "nats://{user}:{user}@{address}", account: {user.upper()}}}' for user in users)
+    return f"leafnodes {{ remotes: [{entries}] }}\n"
 
 
-def start_hub(fleet, more, *, without_jetstream=()):
-    """A secured cluster in the domain `hub`. `more` has further configuration for each node."""
-    routes = addresses(*more)
-    for name, config in more.items():
+def start_hub(fleet, extra_config, *, without_jetstream=()):
+    """Start a secured cluster in the domain `hub`. `extra_config` maps each node name to additional configuration."""
+    routes = addresses(*extra_config)
+    for name, config in extra_config.items():
         # nats-server counts route URLs as JetStream nodes.
         seeds = [address for seed, address in routes.items() if seed not in without_jetstream]
         cluster = fleet.secured_cluster(name, cluster="HUB", listen=routes[name], routes=seeds)
@@ -64,13 +64,18 @@ def start_hub(fleet, more, *, without_jetstream=()):
 
 def standalone(fleet):
     fleet.start("n1", ACCOUNTS + fleet.jetstream("n1"))
-    return {"direct": Site(fleet["n1"]), "import": imported(Site(fleet["n1"]))}
+    return {"direct": Site(fleet["n1"]), "import": via_import(Site(fleet["n1"]))}
 
 
 def cluster(fleet):
     start_hub(fleet, dict.fromkeys(("n1", "n2", "n3", "n4"), ""), without_jetstream=["n4"])
-    on = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
-    return {"leader": on["n1"], "follower": on["n2"], "no_jetstream": on["n4"], "import": imported(on["n3"])}
+    sites = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
+    return {
+        "leader": sites["n1"],
+        "follower": sites["n2"],
+        "no_jetstream": sites["n4"],
+        "import": via_import(sites["n3"]),
+    }
 
 
 def leafnodes(fleet):
@@ -100,8 +105,11 @@ def shared_domain(fleet):
 def gateway(fleet):
     ports = addresses("n1", "n2", "n3", "far")
 
-    def block(name, cluster_name, more=""):
-        return f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", {fleet.tls(f"gateway-{name}")}\n{more} }}\n'
+    def block(name, cluster_name, extra_config=""):
+        return (
+            f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", '
+            f"{fleet.tls(f'gateway-{name}')}\n{extra_config} }}\n"
+        )
 
     start_hub(fleet, {name: block(name, "HUB") for name in ("n1", "n2", "n3")})
     fleet.start(
@@ -123,12 +131,12 @@ class Operator:
         return (
             f'operator: "{jwts.operator_jwt(self.key, system_account=self.system.public)}"\n'
             f'resolver {{ type: full, dir: "{self._folder / f"jwt-{name}"}" }}\n'
-        ) + jwts.preloaded(accounts | ({self.app: self.app_jwt} if preload_app else {}))
+        ) + jwts.resolver_preload_config(accounts | ({self.app: self.app_jwt} if preload_app else {}))
 
     def login(self, account):
         user = jwts.Issuer("user")
         path = self._folder / f"{user.public}.creds"
-        path.write_text(jwts.credentials(user, jwts.user_jwt(user, account)))
+        path.write_text(jwts.format_creds_file(user, jwts.user_jwt(user, account)))
         return {"user_credentials": str(path)}
 
 
@@ -149,11 +157,11 @@ def separate_roles(fleet):
 
 def several_routers(fleet):
     start_hub(fleet, dict.fromkeys(("n1", "n2", "n3"), "fleet { routers: 3 }"))
-    on = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
-    return {"leader": on["n1"], "follower": on["n2"], "import": imported(on["n3"])}
+    sites = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
+    return {"leader": sites["n1"], "follower": sites["n2"], "import": via_import(sites["n3"])}
 
 
-BOTH, OURS = tuple(ServerKind), (ServerKind.OURS,)
+BOTH, OURS = tuple(ServerKind), (ServerKind.NATSFLEET,)
 LAYOUTS = {
     standalone: (BOTH, ["direct", "import"]),
     cluster: (BOTH, ["leader", "follower", "no_jetstream", "import"]),

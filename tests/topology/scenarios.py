@@ -1,4 +1,4 @@
-"""What applications do with JetStream. Each scenario must work at every site."""
+"""Typical JetStream usage scenarios. Each must work at every site."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.topology.sites import WAIT_S
 PAYLOADS = [b"%d" % number for number in range(30)]
 
 
-async def received(subscription, count):
+async def receive(subscription, count):
     return [await subscription.next_msg(WAIT_S) for _ in range(count)]
 
 
@@ -31,7 +31,7 @@ async def pull(session):
     messages = []
     while len(messages) < len(PAYLOADS):
         messages += await consumer.fetch(10, WAIT_S)
-    assert [(message.subject, message.data) for message in messages] == [(session.subject, each) for each in PAYLOADS]
+    assert [(message.subject, message.data) for message in messages] == [(session.subject, item) for item in PAYLOADS]
     for message in messages:
         await message.ack_sync(WAIT_S)
 
@@ -43,7 +43,7 @@ async def pull(session):
 
 async def push_with_flow_control(session):
     await session.stream()
-    payloads = [each.ljust(256 << 10) for each in PAYLOADS]
+    payloads = [item.ljust(256 << 10) for item in PAYLOADS]
     await session.fill(payloads)
     inbox = await session.nc.subscribe(session.nc.new_inbox())
     config = {"deliver_subject": inbox.subject, "flow_control": True, "idle_heartbeat": 10**10, "ack_policy": "none"}
@@ -93,7 +93,7 @@ async def large_object(session):
     assert is_intact
 
 
-async def copy_with(session, **config):
+async def check_sourcing(session, **config):
     await session.stream()
     await session.fill(PAYLOADS[:10])
     await session.stream(name=f"COPY{session.name}", subjects=[], **config)
@@ -102,19 +102,19 @@ async def copy_with(session, **config):
 
 
 async def mirror(session):
-    await copy_with(session, mirror={"name": session.name})
+    await check_sourcing(session, mirror={"name": session.name})
 
 
 async def source(session):
-    await copy_with(session, sources=[{"name": session.name}])
+    await check_sourcing(session, sources=[{"name": session.name}])
 
 
 async def republish(session):
-    copies = await session.nc.subscribe(f"copy.{session.name}")
-    await session.stream(republish={"src": session.subject, "dest": copies.subject})
+    republished = await session.nc.subscribe(f"copy.{session.name}")
+    await session.stream(republish={"src": session.subject, "dest": republished.subject})
     await session.fill(PAYLOADS)
-    messages = await received(copies, len(PAYLOADS))
-    assert [(int(each.headers["Nats-Sequence"]), each.data) for each in messages] == list(enumerate(PAYLOADS, 1))
+    messages = await receive(republished, len(PAYLOADS))
+    assert [(int(item.headers["Nats-Sequence"]), item.data) for item in messages] == list(enumerate(PAYLOADS, 1))
 
 
 async def advisories(session):
@@ -143,6 +143,15 @@ async def backup(session):
 
 
 SCENARIOS = [
-    publish_with_ack, pull, push_with_flow_control, kv_watch, direct_get, large_object, mirror, source, republish,
-    advisories, backup,
-]  # fmt: skip
+    publish_with_ack,
+    pull,
+    push_with_flow_control,
+    kv_watch,
+    direct_get,
+    large_object,
+    mirror,
+    source,
+    republish,
+    advisories,
+    backup,
+]

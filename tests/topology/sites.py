@@ -17,7 +17,7 @@ WAIT_S = 30.0
 
 @dataclass(frozen=True)
 class Site:
-    """`leader` is the node that is made to lead every stream, which then has three replicas."""
+    """A client's entry point. If `leader` is set, streams have three replicas and that node is made their leader."""
 
     server: Server
     login: dict[str, str] = field(default_factory=lambda: {"user": "app", "password": "app"})
@@ -27,7 +27,7 @@ class Site:
 
 
 class Session:
-    """A nats-py connection at a site. `name` is unique, for streams and subjects."""
+    """A nats-py connection at a site. `name` is unique and is used for streams and subjects."""
 
     def __init__(self, site, connection):
         self.site = site
@@ -37,60 +37,60 @@ class Session:
         self.subject = f"data.{self.name}"
         self.replicas = 3 if site.leader else 1
 
-    async def answer(self, call, *, within_s=2.0, **request):
-        """The answer to an API request; empty for an error or no answer."""
+    async def try_api(self, call, *, within_s=2.0, **request):
+        """Return the response to an API request, or an empty dict on an error or timeout."""
         with suppress(nats.errors.NoRespondersError, asyncio.TimeoutError):
             body = json.dumps(request).encode() if request else b""
-            answer = json.loads((await self.nc.request(f"{self.site.api}.{call}", body, within_s)).data)
-            if "error" not in answer:
-                return answer
-            print(call, answer["error"])
+            response = json.loads((await self.nc.request(f"{self.site.api}.{call}", body, within_s)).data)
+            if "error" not in response:
+                return response
+            print(call, response["error"])
         return {}
 
     async def api(self, call, **request):
-        """The answer to an API request, which must succeed at the first attempt."""
-        answer = await self.answer(call, within_s=WAIT_S, **request)
-        assert answer, f"{call} failed"
-        return answer
+        """Return the response to an API request, which must succeed on the first attempt."""
+        response = await self.try_api(call, within_s=WAIT_S, **request)
+        assert response, f"{call} failed"
+        return response
 
     async def until_served(self):
-        """Waits until streams can be placed."""
+        """Wait until streams can be placed."""
         config = {"name": "READY", "num_replicas": self.replicas}
-        await eventually_in_asyncio(lambda: self.answer("STREAM.CREATE.READY", **config), within_s=2 * WAIT_S)
+        await eventually_in_asyncio(lambda: self.try_api("STREAM.CREATE.READY", **config), within_s=2 * WAIT_S)
 
     async def stream(self, **config):
-        """Creates the session's stream."""
+        """Create the session's stream."""
         config = {"name": self.name, "subjects": [self.subject], "num_replicas": self.replicas, **config}
         await self.api(f"STREAM.CREATE.{config['name']}", **config)
         await self.settle(config["name"], *config["subjects"])
 
     async def settle(self, stream, *subjects):
-        """Moves the stream's leader, and waits until its interest has reached the site."""
+        """Move the stream's leader, then wait until its interest has propagated to the site."""
 
-        async def is_led():
-            leader = (await self.answer(f"STREAM.INFO.{stream}")).get("cluster", {}).get("leader")
+        async def has_expected_leader():
+            leader = (await self.try_api(f"STREAM.INFO.{stream}")).get("cluster", {}).get("leader")
             if leader and leader != self.site.leader:
-                await self.answer(f"STREAM.LEADER.STEPDOWN.{stream}", placement={"preferred": self.site.leader})
+                await self.try_api(f"STREAM.LEADER.STEPDOWN.{stream}", placement={"preferred": self.site.leader})
             return leader == self.site.leader
 
-        async def is_reached(subject):
+        async def has_interest(subject):
             with suppress(nats.errors.NoRespondersError, asyncio.TimeoutError):
                 return await self.nc.request(subject, b"", 1, headers={"Nats-Expected-Stream": "another"})
 
         if self.site.leader:
-            await eventually_in_asyncio(is_led, within_s=WAIT_S)
+            await eventually_in_asyncio(has_expected_leader, within_s=WAIT_S)
         for subject in subjects:
-            await eventually_in_asyncio(lambda subject=subject: is_reached(subject), within_s=WAIT_S)
+            await eventually_in_asyncio(lambda subject=subject: has_interest(subject), within_s=WAIT_S)
 
     async def fill(self, payloads):
-        """Publishes to the session's stream; returns the acknowledged sequences."""
+        """Publish to the session's stream and return the acknowledged sequences."""
         return [(await self.js.publish(self.subject, payload)).seq for payload in payloads]
 
     async def stored(self, stream, count):
-        """The payloads of a stream, once it has `count` messages."""
+        """Wait until a stream has `count` messages and return their payloads."""
 
         async def is_complete():
-            return (await self.answer(f"STREAM.INFO.{stream}")).get("state", {}).get("messages") == count
+            return (await self.try_api(f"STREAM.INFO.{stream}")).get("state", {}).get("messages") == count
 
         await eventually_in_asyncio(is_complete, within_s=WAIT_S)
         return [(await self.js.get_msg(stream, seq)).data for seq in range(1, count + 1)]
@@ -98,7 +98,7 @@ class Session:
 
 @asynccontextmanager
 async def session_at(site):
-    """A session at a site where JetStream is ready."""
+    """Open a session and wait until JetStream is ready."""
     url = f"nats://{site.server.host}:{site.server.client_port}"
     connection = await nats.connect(
         url, inbox_prefix="inbox", connect_timeout=WAIT_S, allow_reconnect=False, **site.login
@@ -112,7 +112,7 @@ async def session_at(site):
 
 
 def run_at(site, scenario):
-    """Runs a scenario in a new session."""
+    """Run a scenario in a new session."""
 
     async def run():
         async with session_at(site) as session:

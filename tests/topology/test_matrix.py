@@ -14,22 +14,31 @@ from tests.topology.sites import run_at
 
 
 def applies(kind, site, scenario):
-    """nats-server 2.15.1 restores nothing through an import, and a pull through `default_js_domain` times out."""
-    return kind is ServerKind.OURS or (site, scenario) not in (("import", backup), ("default_domain", pull))
+    """Exclude the cases that nats-server 2.15.1 fails: a restore through an import and a pull through
+    `default_js_domain`.
+    """
+    return kind is ServerKind.NATSFLEET or (site, scenario) not in (("import", backup), ("default_domain", pull))
 
 
 CELLS = [
     pytest.param(
-        kind, layout, site, scenario, id=f"{kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
+        kind,
+        layout,
+        site,
+        scenario,
+        id=f"{kind.value}-{layout.__name__}-{site}-{scenario.__name__}",
     )
-    for layout, (kinds, sites) in LAYOUTS.items() for kind in kinds for site in sites for scenario in SCENARIOS
+    for layout, (kinds, sites) in LAYOUTS.items()
+    for kind in kinds
+    for site in sites
+    for scenario in SCENARIOS
     if applies(kind, site, scenario)
-]  # fmt: skip
+]
 
 
 @pytest.fixture(scope="module")
 def deployed(tmp_path_factory):
-    """Keeps the servers of a layout running until a test asks for another layout."""
+    """Keep a layout's servers running until a test needs another layout."""
     current = {}
     with ExitStack() as stack:
 

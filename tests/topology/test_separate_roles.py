@@ -1,4 +1,4 @@
-"""Roles that are started one by one find each other, in any order and after any restart."""
+"""Separately started roles connect to each other in any start order and after any restart."""
 
 import asyncio
 import json
@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from tests.kit.eventually import eventually, eventually_in_asyncio
-from tests.kit.jetstream import asker_at
+from tests.kit.jetstream import jetstream_client
 from tests.kit.monitoring import get
 from tests.kit.ports import free_ports
 from tests.topology.layouts import Operator
@@ -30,16 +30,16 @@ def role_link(fleet, transport):
 async def push_account(server, operator):
     async with await nats.connect(f"nats://127.0.0.1:{server.client_port}", **operator.login(operator.system)) as nc:
 
-        async def answer():
+        async def try_update():
             try:
                 return await nc.request("$SYS.REQ.CLAIMS.UPDATE", operator.app_jwt.encode(), WAIT_S)
             except nats.errors.NoRespondersError:
                 return None
 
-        assert json.loads((await eventually_in_asyncio(answer, within_s=WAIT_S)).data)["data"]["code"] == 200
+        assert json.loads((await eventually_in_asyncio(try_update, within_s=WAIT_S)).data)["data"]["code"] == 200
 
 
-async def until_health(monitor, status):
+async def wait_for_health(monitor, status):
     async def has_status():
         return (await get(monitor, "/healthz")).status == status
 
@@ -57,41 +57,41 @@ def test_roles_reconnect_after_each_one_restarts(fleet, transport, order):
     for done, role in enumerate([None, *order], 1):
         if role:
             fleet.restart(role)
-        trio.run(until_health, fleet["monitor"], 200)
+        trio.run(wait_for_health, fleet["monitor"], 200)
         run_at(Site(fleet["router"], login=operator.login(operator.app)), pull)
         assert trio.run(get, fleet["monitor"], "/jsz").json()["consumers"] == done
 
 
-async def test_a_role_waits_for_the_router_and_health_shows_a_missing_role(fleet):
+async def test_role_waits_for_router_and_healthz_reports_missing_role(fleet):
     fleet.start_roles(
         ["router", "jetstream_node", "monitor"], fleet.jetstream("n1") + f'http: "127.0.0.1:{free_ports(1)[0]}"'
     )
-    await until_health(fleet["monitor"], 200)
+    await wait_for_health(fleet["monitor"], 200)
     for role in ("jetstream_node", "router"):
         fleet.kill(role)
-        await until_health(fleet["monitor"], 503)
+        await wait_for_health(fleet["monitor"], 503)
     fleet.restart("jetstream_node")
     await eventually(lambda: "Waiting for the router" in fleet.servers["jetstream_node"].log_text())
     fleet.restart("router")
-    await until_health(fleet["monitor"], 200)
+    await wait_for_health(fleet["monitor"], 200)
 
 
-async def test_a_role_with_the_wrong_token_is_refused(fleet):
+async def test_role_with_wrong_token_is_rejected(fleet):
     config = fleet.jetstream("n1") + role_link(fleet, "tcp")
     fleet.start_roles(["router"], config)
     fleet.start_roles(["jetstream_node"], config.replace(TOKEN, TOKEN.upper()))
     for server in fleet.servers.values():
         await eventually(lambda server=server: "token" in server.log_text().rpartition("[WRN]")[2])
-    async with asker_at(fleet["router"]) as js:
-        assert not await js.is_served()
+    async with jetstream_client(fleet["router"]) as js:
+        assert not await js.is_available()
 
 
-async def test_a_reload_of_the_router_reaches_the_jetstream_node(fleet):
+async def test_router_reload_reaches_jetstream_role(fleet):
     config = fleet.jetstream("n1") + "accounts { A { users: [{user: a, password: a}] } }"
     fleet.start_roles(["router", "jetstream_node"], config)
     await eventually(lambda: "Connected to the router" in fleet.servers["jetstream_node"].log_text())
-    async with asker_at(fleet["router"], "a") as js:
+    async with jetstream_client(fleet["router"], "a") as js:
         enabled = config.replace("A {", "A { jetstream: enabled,")
         fleet.servers["jetstream_node"].write_config(enabled)
         fleet.reload("router", enabled)
-        await js.until_created("S")
+        await js.create_stream_when_ready("S")

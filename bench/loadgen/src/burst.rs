@@ -1,11 +1,11 @@
-//! What a publisher sends: many frames rendered once, sent again and again.
+//! Pre-rendered frames that a publisher sends repeatedly.
 
 use crate::wire::{message_frame, publish_frame};
 use crate::ws;
 
-/// Rendered bytes aimed at; one write hands the kernel up to this much.
+/// Target size of a block, and so of one write.
 const BURST_BYTES: usize = 256 * 1024;
-/// Published bytes that one WebSocket frame carries, about what client libraries flush at once.
+/// Bytes per WebSocket frame, similar to the flush size of client libraries.
 const WS_FRAME_BYTES: usize = 32 * 1024;
 
 /// A repeating block of publish frames, made of equal units that are sent whole.
@@ -16,7 +16,7 @@ pub struct Burst {
     rotation: Option<Rotation>,
 }
 
-/// Subjects that differ in a number of fixed width, patched into the frames between two uses of the block.
+/// Fixed-width subject numbers that are patched into the frames before each reuse of the block.
 struct Rotation {
     offset: usize,
     width: usize,
@@ -27,7 +27,7 @@ struct Rotation {
 impl Burst {
     /// Messages of `size` bytes on one subject.
     pub fn on_subject(subject: &str, size: usize) -> Self {
-        Burst::of_units(publish_frame(subject, None, size), 1)
+        Burst::from_unit(publish_frame(subject, None, size), 1)
     }
 
     /// Messages on one subject as masked WebSocket frames.
@@ -36,13 +36,13 @@ impl Burst {
         let count = (WS_FRAME_BYTES / frame.len()).max(1);
         let mut unit = Vec::new();
         ws::append_masked(&frame.repeat(count), &mut unit);
-        Burst::of_units(unit, count as u64)
+        Burst::from_unit(unit, count as u64)
     }
 
-    /// Messages that go through the subjects `PREFIX0...0` to `PREFIX` + (`subjects` - 1) in turn, all of one length.
+    /// Messages that cycle through `subjects` zero-padded, numbered subjects.
     pub fn over_subjects(prefix: &str, subjects: usize, size: usize) -> Self {
         let width = number_width(subjects);
-        let mut burst = Burst::of_units(publish_frame(&numbered(prefix, 0, width), None, size), 1);
+        let mut burst = Burst::from_unit(publish_frame(&numbered(prefix, 0, width), None, size), 1);
         let digits = (0..subjects).flat_map(|number| numbered("", number, width).into_bytes()).collect();
         burst.rotation = Some(Rotation { offset: "PUB ".len() + prefix.len(), width, digits, next: 0 });
         burst.rotate();
@@ -50,22 +50,22 @@ impl Burst {
     }
 
     /// Messages as a server delivers them.
-    pub fn of_deliveries(subject: &str, sid: &str, size: usize) -> Self {
-        Burst::of_units(message_frame(subject, sid, size), 1)
+    pub fn deliveries(subject: &str, sid: &str, size: usize) -> Self {
+        Burst::from_unit(message_frame(subject, sid, size), 1)
     }
 
-    fn of_units(unit: Vec<u8>, messages_per_unit: u64) -> Self {
+    fn from_unit(unit: Vec<u8>, messages_per_unit: u64) -> Self {
         let count = (BURST_BYTES / unit.len()).max(1);
         Burst { unit: unit.len(), bytes: unit.repeat(count), messages_per_unit, rotation: None }
     }
 
-    /// The bytes to send from `position` in the endless stream on, until the block ends.
-    pub fn from(&self, position: u64) -> &[u8] {
+    /// Returns the bytes from stream offset `position` to the end of the block.
+    pub fn bytes_from(&self, position: u64) -> &[u8] {
         &self.bytes[(position % self.bytes.len() as u64) as usize..]
     }
 
-    /// To be told whenever the stream has moved on to `position`.
-    pub fn sent_up_to(&mut self, position: u64) {
+    /// Records the new stream offset. Must be called after every write.
+    pub fn advance_to(&mut self, position: u64) {
         if self.rotation.is_some() && position % self.bytes.len() as u64 == 0 {
             self.rotate();
         }
@@ -95,7 +95,7 @@ impl Burst {
     }
 }
 
-/// Decimal digits that the largest of `count` numbers from 0 on needs.
+/// Returns the number of decimal digits needed for `0..count`.
 pub fn number_width(count: usize) -> usize {
     count.saturating_sub(1).max(1).ilog10() as usize + 1
 }
@@ -111,31 +111,31 @@ mod tests {
     use crate::wire::{FrameWalker, Verb};
 
     #[test]
-    fn a_block_repeats_whole_units() {
+    fn block_repeats_whole_units() {
         let burst = Burst::on_subject("bench.a", 128);
         let unit = burst.unit_bytes() as usize;
         assert_eq!(burst.bytes.len() % unit, 0);
         assert!(burst.bytes.len() > BURST_BYTES - unit);
-        assert_eq!(burst.from(0), burst.from(burst.bytes.len() as u64));
-        assert_eq!(burst.from(5), &burst.bytes[5..]);
+        assert_eq!(burst.bytes_from(0), burst.bytes_from(burst.bytes.len() as u64));
+        assert_eq!(burst.bytes_from(5), &burst.bytes[5..]);
         let mut walker = FrameWalker::new(Verb::Pub, "bench.a", 128);
-        walker.feed(burst.from(0)).unwrap();
+        walker.feed(burst.bytes_from(0)).unwrap();
         assert_eq!(walker.messages as usize, burst.bytes.len() / unit);
     }
 
     #[test]
-    fn subjects_take_turns_across_blocks() {
+    fn subjects_rotate_across_blocks() {
         let mut burst = Burst::over_subjects("s.", 1_000, 60_000);
         let block = burst.bytes.len() as u64;
         let frames = block / burst.unit_bytes();
         let mut expected = 0;
-        for turn in 1..=500 {
+        for round in 1..=500 {
             for frame in burst.bytes.chunks(burst.unit) {
                 assert!(frame.starts_with(format!("PUB s.{expected:03} 60000\r\n").as_bytes()));
                 expected = (expected + 1) % 1_000;
             }
-            burst.sent_up_to(turn * block - 1);
-            burst.sent_up_to(turn * block);
+            burst.advance_to(round * block - 1);
+            burst.advance_to(round * block);
         }
         assert!(frames > 1);
     }
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_one_width() {
+    fn numbers_have_fixed_width() {
         assert_eq!(number_width(1), 1);
         assert_eq!(number_width(10), 1);
         assert_eq!(number_width(11), 2);

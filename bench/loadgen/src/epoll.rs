@@ -1,4 +1,4 @@
-//! Readiness of sockets: a thin, edge-triggered wrapper around epoll.
+//! A thin wrapper around edge-triggered epoll.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -11,11 +11,11 @@ const EVENTS_MAX: usize = 256;
 /// One socket that became ready.
 #[derive(Clone, Copy)]
 pub struct Ready {
-    /// The number given at registration.
+    /// The token given at registration.
     pub token: usize,
-    /// Bytes (or an end) can be read.
+    /// Data or EOF can be read.
     pub readable: bool,
-    /// There is room to send.
+    /// A write would not block.
     pub writable: bool,
 }
 
@@ -28,7 +28,7 @@ pub struct Epoll {
 impl Epoll {
     /// An empty set.
     pub fn new() -> Result<Self> {
-        // SAFETY: epoll_create1 takes no pointers; the descriptor it returns is owned by nobody else.
+        // SAFETY: epoll_create1 takes no pointers and returns a new descriptor with no other owner.
         let descriptor = unsafe {
             let raw = libc::epoll_create1(libc::EPOLL_CLOEXEC);
             if raw < 0 {
@@ -46,16 +46,16 @@ impl Epoll {
             u64: token as u64,
         };
         // SAFETY: both descriptors are open for the length of the call and `event` lives on this stack.
-        let answer = unsafe {
+        let result = unsafe {
             libc::epoll_ctl(self.descriptor.as_raw_fd(), libc::EPOLL_CTL_ADD, socket.as_raw_fd(), &mut event)
         };
-        if answer < 0 {
+        if result < 0 {
             return Err(Failure::io("epoll_ctl")(io::Error::last_os_error()));
         }
         Ok(())
     }
 
-    /// Waits until something is ready or the time is over, and hands each ready socket to `handle`.
+    /// Waits up to `timeout` and calls `handle` for each ready socket.
     pub fn wait(&mut self, timeout: Duration, mut handle: impl FnMut(Ready)) -> Result<()> {
         let milliseconds = timeout.as_micros().div_ceil(1000).min(60_000) as i32;
         // SAFETY: the kernel writes at most `EVENTS_MAX` entries into a vector of that length.
@@ -69,13 +69,13 @@ impl Epoll {
             }
             return Err(Failure::io("epoll_wait")(error));
         }
-        let gone = (libc::EPOLLHUP | libc::EPOLLERR | libc::EPOLLRDHUP) as u32;
+        let hangup = (libc::EPOLLHUP | libc::EPOLLERR | libc::EPOLLRDHUP) as u32;
         for event in &self.events[..count as usize] {
             let flags = event.events;
             handle(Ready {
                 token: event.u64 as usize,
-                readable: flags & (libc::EPOLLIN as u32 | gone) != 0,
-                writable: flags & (libc::EPOLLOUT as u32 | gone) != 0,
+                readable: flags & (libc::EPOLLIN as u32 | hangup) != 0,
+                writable: flags & (libc::EPOLLOUT as u32 | hangup) != 0,
             });
         }
         Ok(())

@@ -1,33 +1,33 @@
-//! Why a run could not be measured. A failure is always reported as such, never as a low figure.
+//! Errors that invalidate a run. They are always reported as errors, never as a low rate.
 
 use std::fmt;
 use std::io;
 
-/// Result of anything that may fail a run.
+/// A result whose error fails the run.
 pub type Result<T> = std::result::Result<T, Failure>;
 
-/// What made a run unusable.
+/// The reason why a run failed.
 #[derive(Debug)]
 pub enum Failure {
-    /// The command line asks for something that does not exist.
+    /// The command line is invalid.
     Usage(String),
-    /// A system call failed; `doing` names what was attempted.
+    /// A system call failed.
     Io {
-        /// What was attempted.
-        doing: &'static str,
-        /// The system's answer.
+        /// The attempted operation.
+        operation: &'static str,
+        /// The OS error.
         source: io::Error,
     },
     /// The server closed a connection in the middle of a run.
     Closed {
-        /// Which side of the run the connection was on.
+        /// The connection's role, such as publisher or subscriber.
         role: &'static str,
     },
     /// The server sent `-ERR`.
     ServerError(String),
-    /// The server sent bytes that are not what was subscribed to.
+    /// The server sent unexpected data.
     Protocol(String),
-    /// Nothing moved for the time allowed.
+    /// No progress was made within the timeout.
     Stalled {
         /// Messages that had arrived.
         delivered: u64,
@@ -41,19 +41,19 @@ pub enum Failure {
         /// Messages that should have arrived.
         expected: u64,
     },
-    /// A request about the stream was refused.
+    /// A JetStream API request failed.
     Api(String),
-    /// The TLS layer refused.
+    /// A TLS error.
     Tls(String),
 }
 
 impl Failure {
     /// Names the system call behind an I/O error; meant for `map_err`.
-    pub fn io(doing: &'static str) -> impl FnOnce(io::Error) -> Failure {
-        move |source| Failure::Io { doing, source }
+    pub fn io(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
+        move |source| Failure::Io { operation, source }
     }
 
-    /// Messages known to be missing, where the failure is about missing messages.
+    /// Returns the number of messages known to be missing.
     pub fn lost(&self) -> u64 {
         match self {
             Failure::Stalled { delivered, expected } => expected.saturating_sub(*delivered),
@@ -66,7 +66,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Usage(text) => write!(f, "{text}"),
-            Failure::Io { doing, source } => write!(f, "{doing}: {source}"),
+            Failure::Io { operation, source } => write!(f, "{operation}: {source}"),
             Failure::Closed { role } => write!(f, "the server closed a {role} connection"),
             Failure::ServerError(text) => write!(f, "the server sent {text}"),
             Failure::Protocol(text) => write!(f, "unexpected bytes from the server: {text}"),
@@ -74,9 +74,9 @@ impl fmt::Display for Failure {
                 write!(f, "no progress: {delivered} of {expected} messages delivered")
             }
             Failure::Excess { delivered, expected } => {
-                write!(f, "{delivered} messages delivered where {expected} were published")
+                write!(f, "{delivered} messages delivered, expected {expected}")
             }
-            Failure::Api(text) => write!(f, "the stream's server answered {text}"),
+            Failure::Api(text) => write!(f, "JetStream API error: {text}"),
             Failure::Tls(text) => write!(f, "TLS: {text}"),
         }
     }

@@ -8,7 +8,7 @@ const STEP_BITS: u32 = 7;
 pub const STEPS: u64 = 1 << STEP_BITS;
 const BUCKETS: usize = ((64 - STEP_BITS as usize) + 1) << STEP_BITS;
 
-/// Counts of values, from which percentiles are read.
+/// Bucketed counts for computing percentiles.
 pub struct Histogram {
     counts: Vec<u64>,
     total: u64,
@@ -40,12 +40,12 @@ impl Histogram {
 
     /// The smallest value that at least `fraction` (0 to 1) of the recorded values do not exceed; 0 when empty.
     pub fn quantile(&self, fraction: f64) -> u64 {
-        let wanted = ((self.total as f64 * fraction).ceil() as u64).clamp(1, self.total.max(1));
+        let rank = ((self.total as f64 * fraction).ceil() as u64).clamp(1, self.total.max(1));
         let mut seen = 0;
         for (bucket, count) in self.counts.iter().enumerate() {
             seen += count;
-            if seen >= wanted {
-                return top_of(bucket).min(self.largest);
+            if seen >= rank {
+                return upper_bound(bucket).min(self.largest);
             }
         }
         self.largest
@@ -60,7 +60,7 @@ fn bucket_of(value: u64) -> usize {
     (((u64::from(shift) + 1) << STEP_BITS) + ((value >> shift) - STEPS)) as usize
 }
 
-fn top_of(bucket: usize) -> u64 {
+fn upper_bound(bucket: usize) -> u64 {
     let bucket = bucket as u64;
     if bucket < STEPS {
         return bucket;
@@ -75,12 +75,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_falls_into_a_bucket_whose_top_is_close() {
+    fn relative_error_is_bounded() {
         for value in (0..2_000)
             .chain((11..63).flat_map(|bit| [(1u64 << bit) - 1, 1 << bit, (1 << bit) + 12_345 % (1 << bit)]))
             .chain([u64::MAX])
         {
-            let top = top_of(bucket_of(value));
+            let top = upper_bound(bucket_of(value));
             assert!(top >= value, "{value} reported as {top}");
             assert!(top - value <= value / STEPS, "{value} reported as {top}");
         }
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_of_a_uniform_spread() {
+    fn quantiles_of_uniform_distribution() {
         let mut histogram = Histogram::new();
         for value in 1..=1_000 {
             histogram.record(value * 1_000);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_histogram_reports_zero() {
+    fn empty_histogram_reports_zero() {
         assert_eq!(Histogram::new().quantile(0.99), 0);
     }
 }

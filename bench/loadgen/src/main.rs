@@ -1,15 +1,15 @@
-//! Load generator of the benchmark: drives one server and prints one JSON object.
+//! The benchmark's load generator. It runs one load and prints one JSON object.
 //!
-//! It must cost so little that the server is what limits a run. One thread publishes and receives; published bytes are
-//! rendered once, received ones are counted by stride; nothing is allocated per message. What it deliberately does not do:
-//! behave like a particular client library, reconnect, or forgive a lost message.
+//! It must be cheap enough that the server is the bottleneck. One thread publishes and receives, output is rendered
+//! once, input is counted by stride, and nothing is allocated per message. It does not emulate a client library,
+//! reconnect or tolerate message loss.
 
 mod args;
 mod burst;
+mod connection;
 mod epoll;
 mod failure;
 mod histogram;
-mod link;
 mod messages;
 mod process;
 mod report;
@@ -45,22 +45,22 @@ fn main() -> ExitCode {
 }
 
 fn execute(command: Command) -> Result<String> {
-    let (sites, pids, load) = match command {
+    let (endpoints, pids, load) = match command {
         Command::Help => return Ok(args::USAGE.to_string()),
         Command::Sink { port, size, lifetime } => {
             sink::run(port, size, lifetime)?;
             return Ok(String::new());
         }
-        Command::Run { sites, pids, load } => (sites, pids, load),
+        Command::Run { endpoints, pids, load } => (endpoints, pids, load),
     };
     let report = match load {
-        Load::Flow(plan) => flow::run(&sites, &plan, &pids)?,
-        Load::Request(plan) => request::run(&sites, &plan, &pids)?,
-        Load::Store(plan) => store::run(&sites.near, &plan, &pids)?,
-        Load::Deliver(plan) => deliver::run(&sites, &plan, &pids)?,
-        Load::Idle { connections } => connections::idle(&sites.near, connections, &pids)?,
-        Load::Storm { duration } => connections::storm(&sites.near, duration, &pids)?,
-        Load::Interest { subscriptions } => interest::run(&sites, subscriptions, &pids)?,
+        Load::Flow(plan) => flow::run(&endpoints, &plan, &pids)?,
+        Load::Request(plan) => request::run(&endpoints, &plan, &pids)?,
+        Load::Store(plan) => store::run(&endpoints.near, &plan, &pids)?,
+        Load::Deliver(plan) => deliver::run(&endpoints, &plan, &pids)?,
+        Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
+        Load::Storm { duration } => connections::storm(&endpoints.near, duration, &pids)?,
+        Load::Interest { subscriptions } => interest::run(&endpoints, subscriptions, &pids)?,
     };
     Ok(format!("{}\n", report.to_json()))
 }

@@ -1,15 +1,15 @@
-//! Received messages one by one, for runs in which each matters: subject, reply and size, wherever the stream is cut.
+//! An incremental MSG and HMSG parser, for scenarios that inspect every message.
 
 use crate::failure::{Failure, Result};
 
-/// More than this without a complete message is not what a run sends.
-const HELD_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of an incomplete message.
+const PARTIAL_BYTES_MAX: usize = 1024 * 1024;
 
 /// One received message.
-pub struct Received<'a> {
+pub struct Message<'a> {
     /// The subject it was sent to.
     pub subject: &'a str,
-    /// Where an answer should go.
+    /// The reply subject.
     pub reply: Option<&'a str>,
     /// Its header block, empty for none.
     pub headers: &'a [u8],
@@ -17,10 +17,10 @@ pub struct Received<'a> {
     pub payload: &'a [u8],
 }
 
-/// Takes messages off a stream from the server.
+/// Parses messages from the server's byte stream.
 #[derive(Default)]
 pub struct MessageReader {
-    held: Vec<u8>,
+    partial: Vec<u8>,
     /// PINGs so far.
     pub pings: u64,
     /// PONGs so far.
@@ -28,46 +28,46 @@ pub struct MessageReader {
 }
 
 impl MessageReader {
-    /// Hands every message that `data` completes to `take`.
-    pub fn feed(&mut self, data: &[u8], mut take: impl FnMut(Received<'_>) -> Result<()>) -> Result<()> {
-        if self.held.is_empty() {
-            let used = self.walk(data, &mut take)?;
-            self.held.extend_from_slice(&data[used..]);
+    /// Calls `on_message` for every message that `data` completes.
+    pub fn feed(&mut self, data: &[u8], mut on_message: impl FnMut(Message<'_>) -> Result<()>) -> Result<()> {
+        if self.partial.is_empty() {
+            let used = self.parse(data, &mut on_message)?;
+            self.partial.extend_from_slice(&data[used..]);
         } else {
-            let mut held = std::mem::take(&mut self.held);
-            held.extend_from_slice(data);
-            let used = self.walk(&held, &mut take)?;
-            held.drain(..used);
-            self.held = held;
+            let mut partial = std::mem::take(&mut self.partial);
+            partial.extend_from_slice(data);
+            let used = self.parse(&partial, &mut on_message)?;
+            partial.drain(..used);
+            self.partial = partial;
         }
-        if self.held.len() > HELD_BYTES_MAX {
-            return Err(Failure::Protocol(format!("no message within {HELD_BYTES_MAX} bytes")));
+        if self.partial.len() > PARTIAL_BYTES_MAX {
+            return Err(Failure::Protocol(format!("no message within {PARTIAL_BYTES_MAX} bytes")));
         }
         Ok(())
     }
 
-    fn walk(&mut self, data: &[u8], take: &mut impl FnMut(Received<'_>) -> Result<()>) -> Result<usize> {
+    fn parse(&mut self, data: &[u8], on_message: &mut impl FnMut(Message<'_>) -> Result<()>) -> Result<usize> {
         let mut used = 0;
         while let Some(length) = data[used..].iter().position(|byte| *byte == b'\n') {
             let rest = &data[used..];
             let line = std::str::from_utf8(&rest[..length])
-                .map_err(|_| Failure::Protocol("a control line that is not text".into()))?
+                .map_err(|_| Failure::Protocol("control line is not valid UTF-8".into()))?
                 .trim_end_matches('\r');
-            let behind = &rest[length + 1..];
+            let body = &rest[length + 1..];
             let Some((fields, has_headers)) = message_line(line) else {
                 self.control_line(line)?;
                 used += length + 1;
                 continue;
             };
-            let (subject, reply, front, size) = message_fields(fields, has_headers)?;
-            if behind.len() < size + 2 {
+            let (subject, reply, header_len, size) = message_fields(fields, has_headers)?;
+            if body.len() < size + 2 {
                 break;
             }
-            if behind[size..size + 2] != *b"\r\n" {
-                return Err(Failure::Protocol(format!("no line end behind the payload of {line:?}")));
+            if body[size..size + 2] != *b"\r\n" {
+                return Err(Failure::Protocol(format!("missing CRLF after the payload of {line:?}")));
             }
-            let (headers, payload) = behind[..size].split_at(front);
-            take(Received { subject, reply, headers, payload })?;
+            let (headers, payload) = body[..size].split_at(header_len);
+            on_message(Message { subject, reply, headers, payload })?;
             used += length + 1 + size + 2;
         }
         Ok(used)
@@ -79,32 +79,32 @@ impl MessageReader {
             "PONG" => self.pongs += 1,
             _ if line.starts_with("INFO ") => {}
             _ if line.starts_with("-ERR") => return Err(Failure::ServerError(line.into())),
-            _ => return Err(Failure::Protocol(format!("{line:?} where a control line should begin"))),
+            _ => return Err(Failure::Protocol(format!("expected a control line, got {line:?}"))),
         }
         Ok(())
     }
 }
 
-/// What follows the verb of a message, and whether it has headers.
+/// Returns the arguments of a MSG or HMSG line, and whether it is HMSG.
 fn message_line(line: &str) -> Option<(&str, bool)> {
     line.strip_prefix("MSG ").map(|fields| (fields, false)).or_else(|| Some((line.strip_prefix("HMSG ")?, true)))
 }
 
-/// Subject, reply, bytes of headers, and bytes in all.
+/// Parses the subject, reply subject, header length and total length.
 fn message_fields(fields: &str, has_headers: bool) -> Result<(&str, Option<&str>, usize, usize)> {
-    let wrong = || Failure::Protocol(format!("message line {fields:?}"));
-    let number = |text: Option<&str>| text.and_then(|text| text.parse().ok()).ok_or_else(wrong);
+    let invalid = || Failure::Protocol(format!("message line {fields:?}"));
+    let number = |text: Option<&str>| text.and_then(|text| text.parse().ok()).ok_or_else(invalid);
     let mut from_end = fields.rsplit(' ');
     let size = number(from_end.next())?;
-    let front = if has_headers { number(from_end.next())? } else { 0 };
+    let header_len = if has_headers { number(from_end.next())? } else { 0 };
     let mut rest = from_end.rev();
     let (Some(subject), Some(_sid), reply, None) = (rest.next(), rest.next(), rest.next(), rest.next()) else {
-        return Err(wrong());
+        return Err(invalid());
     };
-    if front > size {
-        return Err(wrong());
+    if header_len > size {
+        return Err(invalid());
     }
-    Ok((subject, reply, front, size))
+    Ok((subject, reply, header_len, size))
 }
 
 #[cfg(test)]
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_cut_of_the_stream_gives_the_same_messages() {
+    fn fragmentation_does_not_change_messages() {
         let stream = b"PONG\r\nMSG a.b 1 3\r\nx\r\n\r\nPING\r\nHMSG c 22 _INBOX.1 12 13\r\nNATS/1.0\r\n\r\ny\r\n";
         for chunk in 1..stream.len() {
             let mut reader = MessageReader::default();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_with_wrong_sizes_is_an_error() {
+    fn invalid_sizes_are_rejected() {
         for bad in [
             "HMSG a 1 6 5\r\nxxxxx\r\n",
             "HMSG a 5 5\r\nxxxxx\r\n",

@@ -4,34 +4,33 @@ use std::fs;
 
 use crate::failure::{Failure, Result};
 
-/// CPU seconds (user and system) that the processes have used so far. A process that is gone fails the run: a server that
-/// restarted a part of itself under load was not measured.
+/// Returns the total user and system CPU seconds of the processes. Fails if one has exited, because a restart under
+/// load invalidates the measurement.
 pub fn cpu_seconds(pids: &[u32]) -> Result<f64> {
     let mut ticks = 0;
     for pid in pids {
         let text =
             fs::read_to_string(format!("/proc/{pid}/stat")).map_err(Failure::io("reading CPU time of the server"))?;
         ticks +=
-            ticks_of_stat(&text).ok_or_else(|| Failure::Protocol(format!("/proc/{pid}/stat holds no CPU times")))?;
+            parse_cpu_ticks(&text).ok_or_else(|| Failure::Protocol(format!("/proc/{pid}/stat holds no CPU times")))?;
     }
     Ok(ticks as f64 / ticks_per_second())
 }
 
-/// CPU seconds that the whole machine has worked so far, the kernel's own and those stolen by its host included.
+/// Returns the machine's busy CPU seconds, including kernel and steal time.
 pub fn machine_cpu_seconds() -> Result<f64> {
     let text = fs::read_to_string("/proc/stat").map_err(Failure::io("reading CPU time of the machine"))?;
-    let ticks =
-        busy_ticks_of_machine(&text).ok_or_else(|| Failure::Protocol("/proc/stat holds no CPU times".into()))?;
+    let ticks = parse_busy_ticks(&text).ok_or_else(|| Failure::Protocol("/proc/stat holds no CPU times".into()))?;
     Ok(ticks as f64 / ticks_per_second())
 }
 
-/// Resident bytes of the processes together.
+/// Returns the total RSS of the processes.
 pub fn resident_bytes(pids: &[u32]) -> Result<u64> {
     let mut pages = 0;
     for pid in pids {
         let text =
             fs::read_to_string(format!("/proc/{pid}/statm")).map_err(Failure::io("reading memory of the server"))?;
-        pages += pages_of_statm(&text)
+        pages += parse_resident_pages(&text)
             .ok_or_else(|| Failure::Protocol(format!("/proc/{pid}/statm holds no resident size")))?;
     }
     // SAFETY: sysconf takes an integer and touches no memory of ours.
@@ -68,8 +67,8 @@ fn ticks_per_second() -> f64 {
     unsafe { libc::sysconf(libc::_SC_CLK_TCK) as f64 }
 }
 
-/// utime + stime, fields 14 and 15; the name in field 2 may itself hold blanks and brackets.
-fn ticks_of_stat(text: &str) -> Option<u64> {
+/// Sums utime and stime (fields 14 and 15). The name in field 2 may contain spaces and parentheses.
+fn parse_cpu_ticks(text: &str) -> Option<u64> {
     let (_, after_name) = text.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -77,8 +76,8 @@ fn ticks_of_stat(text: &str) -> Option<u64> {
     Some(user + system)
 }
 
-/// The first line: user, nice, system, idle, iowait, irq, softirq, steal; guests are part of user and nice.
-fn busy_ticks_of_machine(text: &str) -> Option<u64> {
+/// Sums the non-idle fields in the first line of `/proc/stat`. Guest time is already included in user and nice.
+fn parse_busy_ticks(text: &str) -> Option<u64> {
     let line = text.lines().next()?.strip_prefix("cpu ")?;
     let fields: Vec<u64> =
         line.split_ascii_whitespace().take(8).map(|field| field.parse().ok()).collect::<Option<_>>()?;
@@ -88,7 +87,7 @@ fn busy_ticks_of_machine(text: &str) -> Option<u64> {
     Some(user + nice + system + irq + softirq + steal)
 }
 
-fn pages_of_statm(text: &str) -> Option<u64> {
+fn parse_resident_pages(text: &str) -> Option<u64> {
     text.split_ascii_whitespace().nth(1)?.parse().ok()
 }
 
@@ -97,30 +96,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_ticks_are_read_behind_a_name_with_brackets() {
+    fn parses_ticks_after_name_with_parentheses() {
         let text = "77 (we) ird (x) S 1 77 77 0 -1 4194560 100 0 0 0 21 34 0 0 20 0 1 0 100 1 2 3";
-        assert_eq!(ticks_of_stat(text), Some(55));
-        assert_eq!(ticks_of_stat("77 (short) S 1"), None);
-        assert_eq!(ticks_of_stat(""), None);
+        assert_eq!(parse_cpu_ticks(text), Some(55));
+        assert_eq!(parse_cpu_ticks("77 (short) S 1"), None);
+        assert_eq!(parse_cpu_ticks(""), None);
     }
 
     #[test]
-    fn a_machine_is_busy_when_it_is_not_idle() {
+    fn busy_ticks_exclude_idle() {
         let text = "cpu  1 2 4 1000 2000 8 16 32 64 128\ncpu0 9 9 9 9 9 9 9 9 9 9\n";
-        assert_eq!(busy_ticks_of_machine(text), Some(63));
-        assert_eq!(busy_ticks_of_machine("cpu  1 2 4"), None);
-        assert_eq!(busy_ticks_of_machine("intr 1"), None);
+        assert_eq!(parse_busy_ticks(text), Some(63));
+        assert_eq!(parse_busy_ticks("cpu  1 2 4"), None);
+        assert_eq!(parse_busy_ticks("intr 1"), None);
         assert!(machine_cpu_seconds().unwrap() > 0.0);
     }
 
     #[test]
     fn resident_pages_are_the_second_field() {
-        assert_eq!(pages_of_statm("5000 1234 10 1 0 20 0\n"), Some(1234));
-        assert_eq!(pages_of_statm("5000"), None);
+        assert_eq!(parse_resident_pages("5000 1234 10 1 0 20 0\n"), Some(1234));
+        assert_eq!(parse_resident_pages("5000"), None);
     }
 
     #[test]
-    fn a_process_that_is_gone_is_a_failure() {
+    fn missing_process_is_an_error() {
         assert!(cpu_seconds(&[u32::MAX]).is_err());
         assert!(resident_bytes(&[std::process::id()]).unwrap() > 0);
     }

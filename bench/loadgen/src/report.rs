@@ -2,14 +2,14 @@
 
 use std::fmt::Write as _;
 
-/// Collects the members of the object in the order in which they are added.
+/// Builds a JSON object with fields in insertion order.
 #[derive(Default)]
 pub struct Report {
     text: String,
 }
 
 impl Report {
-    /// An object without members.
+    /// Creates an empty object.
     pub fn new() -> Self {
         Report::default()
     }
@@ -21,14 +21,14 @@ impl Report {
         self
     }
 
-    /// Adds a whole number.
+    /// Adds an integer.
     pub fn count(&mut self, name: &str, value: u64) -> &mut Self {
         self.name(name);
         let _ = write!(self.text, "{value}");
         self
     }
 
-    /// Adds a number; what JSON cannot express becomes null.
+    /// Adds a float. Non-finite values become null.
     pub fn number(&mut self, name: &str, value: f64) -> &mut Self {
         self.name(name);
         if value.is_finite() {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_keep_their_order_and_strings_are_escaped() {
+    fn fields_are_ordered_and_escaped() {
         let mut report = Report::new();
         report.text("error", "-ERR 'x'\r\n\"\\").count("lost", 3).number("seconds", 1.5).number("bad", f64::NAN);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! TLS on the client's side. One cipher suite is offered, so that both servers do the same work for each byte.
+//! Client-side TLS. Only one cipher suite is offered, so that both servers do the same work per byte.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 use crate::failure::{Failure, Result};
 
-/// Encrypted bytes taken from the socket at once.
+/// Size of the ciphertext input buffer.
 const INCOMING_BYTES: usize = 512 * 1024;
-/// Plain bytes encrypted at once.
+/// Maximum plaintext per `encrypt` call.
 const PLAIN_BYTES_MAX: usize = 256 * 1024;
-/// Room for the records around [`PLAIN_BYTES_MAX`]; a record of 16 KiB adds 22 bytes.
+/// [`PLAIN_BYTES_MAX`] plus record overhead, which is 22 bytes per 16 KiB.
 const OUTGOING_BYTES: usize = PLAIN_BYTES_MAX + 4 * 1024;
 
 /// Trusts the certificates of a PEM file and offers TLS 1.3 with AES-128-GCM.
@@ -73,7 +73,7 @@ impl Session {
         self.established
     }
 
-    /// Room for encrypted bytes from the socket; tell [`Session::received`] how much of it was filled.
+    /// Returns the buffer to read ciphertext into. Call [`Session::received`] afterwards.
     pub fn incoming(&mut self) -> &mut [u8] {
         if self.start > 0 {
             self.incoming.copy_within(self.start..self.end, 0);
@@ -88,7 +88,7 @@ impl Session {
         self.end += length;
     }
 
-    /// Encrypted bytes that wait to be sent; tell [`Session::sent`] how much of it was.
+    /// Returns the pending ciphertext. Call [`Session::sent`] after writing it.
     pub fn outgoing(&self) -> &[u8] {
         &self.outgoing[self.sent..self.queued]
     }
@@ -102,8 +102,8 @@ impl Session {
         }
     }
 
-    /// Goes on with the handshake and hands decrypted application bytes to `take`, until more encrypted bytes are needed.
-    pub fn advance(&mut self, mut take: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    /// Advances the handshake and passes plaintext to `on_data` until more input is needed.
+    pub fn advance(&mut self, mut on_data: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         loop {
             let status = self.connection.process_tls_records(&mut self.incoming[self.start..self.end]);
             let mut discard = status.discard;
@@ -113,7 +113,7 @@ impl Session {
                     while let Some(record) = traffic.next_record() {
                         let record = record.map_err(|error| Failure::Tls(error.to_string()))?;
                         discard += record.discard;
-                        take(record.payload)?;
+                        on_data(record.payload)?;
                     }
                 }
                 ConnectionState::EncodeTlsData(mut data) => {
@@ -121,7 +121,7 @@ impl Session {
                         .encode(&mut self.outgoing[self.queued..])
                         .map_err(|error: EncodeError| Failure::Tls(error.to_string()))?;
                 }
-                // What is queued is sent, in order, before anything else.
+                // Queued bytes are always sent before later output.
                 ConnectionState::TransmitTlsData(data) => data.done(),
                 ConnectionState::WriteTraffic(_) => {
                     self.established = true;
@@ -140,7 +140,7 @@ impl Session {
         }
     }
 
-    /// Encrypts a piece of `plain` and returns its length; only when nothing waits to be sent.
+    /// Encrypts a prefix of `plain` and returns its length. Call this only when no output is pending.
     pub fn encrypt(&mut self, plain: &[u8]) -> Result<usize> {
         let plain = &plain[..plain.len().min(PLAIN_BYTES_MAX)];
         loop {

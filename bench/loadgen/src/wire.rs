@@ -1,12 +1,12 @@
-//! The client protocol as far as a load generator speaks it: rendering frames and walking over received ones.
+//! The subset of the NATS client protocol that the load generator needs.
 
 use crate::failure::{Failure, Result};
 
-/// A control line that grows beyond this is not one of the protocol.
+/// Maximum length of a control line.
 const LINE_MAX: usize = 64 * 1024;
 
-/// What a client says first. The PING lets it see when the server has accepted the CONNECT.
-pub fn hello(tls: bool) -> Vec<u8> {
+/// Builds CONNECT followed by a PING, whose PONG confirms that the CONNECT was accepted.
+pub fn connect_frame(tls: bool) -> Vec<u8> {
     format!(
         "CONNECT {{\"verbose\":false,\"pedantic\":false,\"tls_required\":{tls},\"lang\":\"rust\",\"version\":\"1.0.0\",\
          \"name\":\"loadgen\",\"protocol\":1,\"echo\":true,\"headers\":true,\"no_responders\":true}}\r\nPING\r\n"
@@ -14,12 +14,12 @@ pub fn hello(tls: bool) -> Vec<u8> {
     .into_bytes()
 }
 
-/// The payload of every message: readable, and different at every offset modulo 26.
+/// Builds a payload of repeating lowercase letters.
 pub fn payload(size: usize) -> Vec<u8> {
     (b'a'..=b'z').cycle().take(size).collect()
 }
 
-/// A subscription, with or without queue group.
+/// Builds a SUB line.
 pub fn subscribe(subject: &str, queue: Option<&str>, sid: usize) -> String {
     match queue {
         Some(queue) => format!("SUB {subject} {queue} {sid}\r\n"),
@@ -27,7 +27,7 @@ pub fn subscribe(subject: &str, queue: Option<&str>, sid: usize) -> String {
     }
 }
 
-/// A message on its way to the server.
+/// Builds a PUB frame.
 pub fn publish_frame(subject: &str, reply: Option<&str>, size: usize) -> Vec<u8> {
     let mut frame = match reply {
         Some(reply) => format!("PUB {subject} {reply} {size}\r\n"),
@@ -39,7 +39,7 @@ pub fn publish_frame(subject: &str, reply: Option<&str>, size: usize) -> Vec<u8>
     frame
 }
 
-/// A message on its way to a subscriber.
+/// Builds a MSG frame.
 pub fn message_frame(subject: &str, sid: &str, size: usize) -> Vec<u8> {
     let mut frame = format!("MSG {subject} {sid} {size}\r\n").into_bytes();
     frame.extend(payload(size));
@@ -47,7 +47,7 @@ pub fn message_frame(subject: &str, sid: &str, size: usize) -> Vec<u8> {
     frame
 }
 
-/// What a message of a stream of equal frames looks like.
+/// The protocol operation of the frames to count.
 #[derive(Clone, Copy)]
 pub enum Verb {
     /// From a server.
@@ -65,11 +65,10 @@ impl Verb {
     }
 }
 
-/// Counts the messages of a byte stream whose messages all have one size.
+/// Counts equally sized messages in a byte stream that may be split anywhere.
 ///
-/// The stream may be cut anywhere. Frames that lie completely in one read are passed by stride: their first four bytes and
-/// their line end are compared, so a stream that slips by one byte is seen at once. One frame of each read is compared in
-/// full, and every control line that is not passed by stride is parsed.
+/// Frames contained in one read are skipped by stride. Their first four bytes and final CRLF are checked, which detects
+/// misalignment immediately. One payload per read is compared in full, and all other control lines are parsed.
 pub struct FrameWalker {
     verb: [u8; 4],
     subject_prefix: Vec<u8>,
@@ -111,7 +110,7 @@ impl FrameWalker {
 
     /// Walks over the next bytes of the stream.
     pub fn feed(&mut self, data: &[u8]) -> Result<()> {
-        let mut rest = self.finish_begun(data);
+        let mut rest = self.finish_partial(data);
         self.compare_one(rest)?;
         loop {
             rest = self.stride_over(rest);
@@ -119,9 +118,9 @@ impl FrameWalker {
                 return Ok(());
             }
             let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
-                return self.keep_begun_line(rest);
+                return self.buffer_partial_line(rest);
             };
-            let (line, behind) = rest.split_at(end + 1);
+            let (line, after) = rest.split_at(end + 1);
             if self.line.is_empty() {
                 self.control_line(line)?;
             } else {
@@ -129,11 +128,11 @@ impl FrameWalker {
                 whole.extend_from_slice(line);
                 self.control_line(&whole)?;
             }
-            rest = self.finish_begun(behind);
+            rest = self.finish_partial(after);
         }
     }
 
-    fn finish_begun<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
+    fn finish_partial<'a>(&mut self, data: &'a [u8]) -> &'a [u8] {
         if self.missing == 0 {
             return data;
         }
@@ -177,7 +176,7 @@ impl FrameWalker {
         Ok(())
     }
 
-    fn keep_begun_line(&mut self, data: &[u8]) -> Result<()> {
+    fn buffer_partial_line(&mut self, data: &[u8]) -> Result<()> {
         if self.line.len() + data.len() > LINE_MAX {
             return Err(Failure::Protocol(format!("a control line longer than {LINE_MAX} bytes")));
         }
@@ -202,7 +201,7 @@ impl FrameWalker {
             }
             _ => {
                 return Err(Failure::Protocol(format!(
-                    "{:?} where a control line should begin",
+                    "expected a control line, got {:?}",
                     String::from_utf8_lossy(&line[..line.len().min(60)])
                 )))
             }
@@ -247,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_of_the_stream_gives_the_same_counts() {
+    fn fragmentation_does_not_change_counts() {
         let stream = stream();
         for chunk in 1..stream.len() {
             let mut walker = FrameWalker::new(Verb::Msg, "bench.", 16);
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_counts_only_when_its_last_byte_is_there() {
+    fn partial_message_is_not_counted() {
         let frame = message_frame("bench.a", "1", 128);
         let mut walker = FrameWalker::new(Verb::Msg, "bench.", 128);
         walker.feed(&frame[..frame.len() - 1]).unwrap();
@@ -269,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slipped_stream_is_an_error() {
+    fn misaligned_stream_is_an_error() {
         let mut stream = message_frame("bench.a", "1", 16);
         stream.extend(&message_frame("bench.a", "1", 16)[1..]);
         stream.extend(message_frame("bench.a", "1", 16));
@@ -293,14 +292,14 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_the_server_is_passed_on() {
+    fn server_error_is_propagated() {
         let mut walker = FrameWalker::new(Verb::Msg, "bench.", 16);
         let failure = walker.feed(b"-ERR 'Slow Consumer'\r\n").unwrap_err();
         assert_eq!(failure.to_string(), "the server sent -ERR 'Slow Consumer'");
     }
 
     #[test]
-    fn an_endless_line_is_an_error() {
+    fn oversized_line_is_an_error() {
         let mut walker = FrameWalker::new(Verb::Msg, "bench.", 16);
         let junk = vec![b'x'; LINE_MAX / 2 + 1];
         walker.feed(&junk).unwrap();

@@ -1,11 +1,11 @@
-//! WebSocket on the client's side: upgrade, masked frames out, unmasked frames in.
+//! A minimal WebSocket client: upgrade, masked output and unmasked input.
 
 use crate::failure::{Failure, Result};
 
-/// Keys are there to make proxies see that the peer speaks WebSocket, so one constant pair serves (RFC 6455, section 1.3).
+/// The key only proves that the peer speaks WebSocket, so the example pair from RFC 6455, section 1.3 is enough.
 const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
-/// Any value but zero makes the server unmask for real.
+/// Non-zero, so that the server has to do the unmasking work.
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
 const OPCODE_CONTINUATION: u8 = 0;
@@ -23,16 +23,16 @@ pub fn upgrade_request(host: &str) -> String {
     )
 }
 
-/// Checks the head of the server's answer to [`upgrade_request`].
-pub fn check_upgrade(head: &str) -> Result<()> {
-    let accepted = head.lines().any(|line| {
+/// Validates the response to [`upgrade_request`].
+pub fn check_upgrade(header: &str) -> Result<()> {
+    let accepted = header.lines().any(|line| {
         line.split_once(':')
             .is_some_and(|(name, value)| name.eq_ignore_ascii_case("Sec-WebSocket-Accept") && value.trim() == ACCEPT)
     });
-    if head.starts_with("HTTP/1.1 101") && accepted {
+    if header.starts_with("HTTP/1.1 101") && accepted {
         return Ok(());
     }
-    Err(Failure::Protocol(format!("WebSocket upgrade answered {head:?}")))
+    Err(Failure::Protocol(format!("WebSocket upgrade failed: {header:?}")))
 }
 
 /// Appends one masked binary frame.
@@ -57,30 +57,30 @@ fn append_frame(opcode: u8, payload: &[u8], out: &mut Vec<u8>) {
     out.extend(payload.iter().zip(MASK.iter().cycle()).map(|(byte, mask)| byte ^ mask));
 }
 
-/// Takes the frames off a stream from the server, which may be cut anywhere.
+/// An incremental decoder for the server's frames.
 #[derive(Default)]
 pub struct FrameReader {
-    head: Vec<u8>,
+    header: Vec<u8>,
     opcode: u8,
     missing: u64,
     control: Vec<u8>,
-    /// Frames to be sent in answer to PINGs.
-    pub answers: Vec<u8>,
+    /// Pong frames waiting to be sent.
+    pub replies: Vec<u8>,
 }
 
 impl FrameReader {
-    /// Hands the application bytes in `data` to `take`, in order.
-    pub fn feed(&mut self, mut data: &[u8], mut take: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
+    /// Passes the payload bytes in `data` to `on_data`, in order.
+    pub fn feed(&mut self, mut data: &[u8], mut on_data: impl FnMut(&[u8]) -> Result<()>) -> Result<()> {
         while !data.is_empty() {
             if self.missing == 0 {
-                data = self.read_head(data)?;
+                data = self.read_header(data)?;
                 continue;
             }
             let length = self.missing.min(data.len() as u64) as usize;
             let (payload, rest) = data.split_at(length);
             self.missing -= length as u64;
             if self.opcode < OPCODE_CLOSE {
-                take(payload)?;
+                on_data(payload)?;
             } else {
                 self.control.extend_from_slice(payload);
                 if self.missing == 0 {
@@ -92,18 +92,18 @@ impl FrameReader {
         Ok(())
     }
 
-    fn read_head<'a>(&mut self, mut data: &'a [u8]) -> Result<&'a [u8]> {
+    fn read_header<'a>(&mut self, mut data: &'a [u8]) -> Result<&'a [u8]> {
         while !data.is_empty() {
-            let wanted = match self.head.get(1) {
+            let needed = match self.header.get(1) {
                 None => 2,
                 Some(126) => 4,
                 Some(127) => 10,
                 Some(_) => 2,
             };
-            let take = (wanted - self.head.len()).min(data.len());
-            self.head.extend_from_slice(&data[..take]);
+            let take = (needed - self.header.len()).min(data.len());
+            self.header.extend_from_slice(&data[..take]);
             data = &data[take..];
-            if self.head.len() == wanted && (wanted > 2 || !matches!(self.head[1], 126 | 127)) {
+            if self.header.len() == needed && (needed > 2 || !matches!(self.header[1], 126 | 127)) {
                 self.begin_frame()?;
                 break;
             }
@@ -112,17 +112,17 @@ impl FrameReader {
     }
 
     fn begin_frame(&mut self) -> Result<()> {
-        let (first, second) = (self.head[0], self.head[1]);
+        let (first, second) = (self.header[0], self.header[1]);
         self.opcode = first & 0x0f;
         let known = [OPCODE_CONTINUATION, OPCODE_TEXT, OPCODE_BINARY, OPCODE_CLOSE, OPCODE_PING, OPCODE_PONG];
         if first & 0x70 != 0 || second & 0x80 != 0 || !known.contains(&self.opcode) {
-            return Err(Failure::Protocol(format!("WebSocket frame head {:02x?}", self.head)));
+            return Err(Failure::Protocol(format!("invalid WebSocket frame header {:02x?}", self.header)));
         }
         self.missing = match second {
-            126 | 127 => self.head[2..].iter().fold(0, |length, byte| length << 8 | u64::from(*byte)),
+            126 | 127 => self.header[2..].iter().fold(0, |length, byte| length << 8 | u64::from(*byte)),
             short => u64::from(short),
         };
-        self.head.clear();
+        self.header.clear();
         self.control.clear();
         if self.missing == 0 && self.opcode >= OPCODE_CLOSE {
             self.control_frame()?;
@@ -132,7 +132,7 @@ impl FrameReader {
 
     fn control_frame(&mut self) -> Result<()> {
         match self.opcode {
-            OPCODE_PING => append_frame(OPCODE_PONG, &self.control, &mut self.answers),
+            OPCODE_PING => append_frame(OPCODE_PONG, &self.control, &mut self.replies),
             OPCODE_CLOSE => {
                 let reason = self.control.get(2..).unwrap_or_default();
                 return Err(Failure::ServerError(format!("a WebSocket close: {}", String::from_utf8_lossy(reason))));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_every_length_form_survive_any_cut() {
+    fn all_length_encodings_survive_fragmentation() {
         let payloads: Vec<Vec<u8>> =
             [0, 1, 125, 126, 300, 65_535, 65_536, 70_000].iter().map(|size| crate::wire::payload(*size)).collect();
         let mut stream = Vec::new();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ping_between_data_is_answered() {
+    fn interleaved_ping_gets_pong() {
         let mut stream = server_frame(OPCODE_BINARY, b"ab");
         stream.extend(server_frame(OPCODE_PING, b"hi"));
         stream.extend(server_frame(OPCODE_BINARY, b"cd"));
@@ -193,11 +193,11 @@ mod tests {
         assert_eq!(data, b"abcd");
         let mut pong = Vec::new();
         append_frame(OPCODE_PONG, b"hi", &mut pong);
-        assert_eq!(reader.answers, pong);
+        assert_eq!(reader.replies, pong);
     }
 
     #[test]
-    fn masking_is_undone_by_masking_again() {
+    fn masking_round_trips() {
         let mut frame = Vec::new();
         append_masked(b"hello", &mut frame);
         assert_eq!(&frame[..6], &[0x82, 0x85, 0x37, 0xfa, 0x21, 0x3d]);
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_close_or_a_masked_frame_from_the_server_is_an_error() {
+    fn close_or_masked_frame_is_an_error() {
         let mut reader = FrameReader::default();
         let close = server_frame(OPCODE_CLOSE, b"\x03\xf0slow");
         let failure = reader.feed(&close, |_| Ok(())).unwrap_err();
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_needs_status_and_key() {
+    fn upgrade_requires_status_and_accept_key() {
         let good = format!("HTTP/1.1 101 Switching Protocols\r\nsec-websocket-accept: {ACCEPT}\r\n\r\n");
         check_upgrade(&good).unwrap();
         assert!(check_upgrade("HTTP/1.1 400 Bad Request\r\n\r\n").is_err());

@@ -1,9 +1,9 @@
-//! How fast S2 packs and reads: `cargo run --release -p natsfleet-core --example s2_throughput`.
+//! Measures S2 throughput: `cargo run --release -p natsfleet-core --example s2_throughput`.
 
 use std::hint::black_box;
 use std::time::Instant;
 
-use natsfleet_core::s2::{Effort, Packer, Reader};
+use natsfleet_core::s2::{Level, Reader, Writer};
 
 const BATCH_BYTES: usize = 64 << 10;
 const ROUNDS: usize = 2000;
@@ -30,24 +30,27 @@ fn main() {
         );
     }
     for (name, batch) in [("noise", random), ("16 B of noise a message", small), ("JSON", json)] {
-        for effort in [Effort::None, Effort::Fast, Effort::Better, Effort::Best] {
-            let rounds = if effort > Effort::Fast { ROUNDS / 20 } else { ROUNDS };
-            let (mut packer, mut wire) = (Packer::default(), Vec::new());
+        for level in [Level::None, Level::Fast, Level::Better, Level::Best] {
+            let rounds = if level > Level::Fast { ROUNDS / 20 } else { ROUNDS };
+            let (mut writer, mut wire) = (Writer::default(), Vec::new());
             let start = Instant::now();
             for _ in 0..rounds {
                 wire.clear();
-                packer.pack(&[black_box(&batch)], effort, &mut wire);
+                writer.encode(&[black_box(&batch)], level, &mut wire);
             }
-            let packed = rate(batch.len() * rounds, start);
+            let encode_rate = rate(batch.len() * rounds, start);
             let (mut reader, mut plain) = (Reader::default(), Vec::new());
             let start = Instant::now();
             for _ in 0..rounds {
                 plain.clear();
-                reader.read(black_box(&wire), usize::MAX, &mut plain).expect("own streams are read");
+                reader.read(black_box(&wire), usize::MAX, &mut plain).expect("encoder output must decode");
             }
-            let read = rate(batch.len() * rounds, start);
-            let part = wire.len() * 100 / batch.len();
-            println!("{name:24} {:16} to {part:3} %  packs {packed:6.2} GB/s  reads {read:6.2} GB/s", effort.name());
+            let decode_rate = rate(batch.len() * rounds, start);
+            let percent = wire.len() * 100 / batch.len();
+            println!(
+                "{name:24} {:16} to {percent:3} %  encode {encode_rate:6.2} GB/s  decode {decode_rate:6.2} GB/s",
+                level.name()
+            );
         }
     }
 }

@@ -1,11 +1,12 @@
-//! How fast the WebSocket codec is on this machine: `cargo run --release --example ws_throughput`.
+//! Measures WebSocket codec throughput: `cargo run --release --example ws_throughput`.
 //!
-//! Inbound: a 64 KiB read full of masked frames of one size, as NATS bytes per second. Outbound: the cost of compression.
+//! Decoding is measured on 64 KiB reads of equal-sized frames, in payload bytes per second. Compression is measured in
+//! both directions.
 
 use std::hint::black_box;
 use std::time::Instant;
 
-use natsfleet_core::ws::{Flate, WsCodec, WsOptions};
+use natsfleet_core::websocket::{Flate, WsCodec, WsOptions};
 
 const READ_BYTES: usize = 64 * 1024;
 const TOTAL_BYTES: usize = 1 << 30;
@@ -20,15 +21,15 @@ fn main() {
     };
     for masked_input in [true, false] {
         for payload_bytes in [16, 128, 1024, 16 * 1024, 60 * 1024, 1 << 20] {
-            inbound(WsOptions { masked_input, ..options }, payload_bytes);
+            bench_decode(WsOptions { masked_input, ..options }, payload_bytes);
         }
     }
     for payload_bytes in [100, 256, 1024, 4096, 65_536] {
-        packed(WsOptions { compress: true, ..options }, payload_bytes);
+        bench_compression(WsOptions { compress: true, ..options }, payload_bytes);
     }
 }
 
-fn inbound(options: WsOptions, payload_bytes: usize) {
+fn bench_decode(options: WsOptions, payload_bytes: usize) {
     let frame = masked_frame(&vec![b'x'; payload_bytes], options.masked_input);
     let frames = (READ_BYTES / frame.len()).max(1);
     let input = frame.repeat(frames);
@@ -54,7 +55,7 @@ fn inbound(options: WsOptions, payload_bytes: usize) {
     );
 }
 
-fn packed(options: WsOptions, payload_bytes: usize) {
+fn bench_compression(options: WsOptions, payload_bytes: usize) {
     let text: Vec<u8> = (0..)
         .flat_map(|i: u64| {
             let (id, name, temp) = (i * 7919 % 10_007, i % 37, i * 31 % 100);
@@ -70,20 +71,20 @@ fn packed(options: WsOptions, payload_bytes: usize) {
         sent.clear();
         codec.encode(&[black_box(&text)], &mut flate, &mut sent);
     }
-    let packing = started.elapsed().as_secs_f64() / rounds as f64;
+    let encode_s = started.elapsed().as_secs_f64() / rounds as f64;
     let started = Instant::now();
     for _ in 0..rounds {
         out.clear();
         codec.decode(black_box(&sent), &mut flate, &mut out, &mut control).expect("valid frames");
     }
-    let unpacking = started.elapsed().as_secs_f64() / rounds as f64;
+    let decode_s = started.elapsed().as_secs_f64() / rounds as f64;
     println!(
         "compressed {payload_bytes:6} B to {:5.1} %: out {:7.0} ns ({:5.0} MB/s), in {:6.0} ns ({:5.0} MB/s)",
         100.0 * sent.len() as f64 / payload_bytes as f64,
-        packing * 1e9,
-        payload_bytes as f64 / packing / 1e6,
-        unpacking * 1e9,
-        payload_bytes as f64 / unpacking / 1e6,
+        encode_s * 1e9,
+        payload_bytes as f64 / encode_s / 1e6,
+        decode_s * 1e9,
+        payload_bytes as f64 / decode_s / 1e6,
     );
 }
 

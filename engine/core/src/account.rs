@@ -1,94 +1,93 @@
-//! An account: an isolated space of subjects, and what happened in it.
+//! Accounts: isolated subject namespaces and their statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::conn::Traffic;
-use crate::fib::{Interest, Place, Routes};
-use crate::hash::{seeded, BytesMap};
+use crate::hash::{seeded_state, BytesMap};
 use crate::imports::Imports;
 use crate::mapping::Mappings;
-use crate::reserved::Guard;
+use crate::reserved::SubjectScope;
+use crate::sublist::{MatchCache, Position, Sublist};
 
-/// Most bytes that remembered routes of one account may take.
-const ROUTES_BYTES_MAX: usize = 64 << 20;
+/// Memory limit of one account's match cache.
+const MATCH_CACHE_BYTES_MAX: usize = 64 << 20;
 
-/// The subjects of one account.
+/// The subscriptions, mappings, imports and counters of one account.
 #[derive(Debug)]
 pub struct Account {
-    pub(crate) interest: Interest,
-    pub(crate) routes: Routes,
+    pub(crate) sublist: Sublist,
+    pub(crate) match_cache: MatchCache,
     pub(crate) mappings: Option<Arc<Mappings>>,
-    /// What it imports, if it imports anything.
-    pub(crate) imported: Option<Box<Imported>>,
-    /// Stream imports of others from here, by their subjects here.
-    pub(crate) importers: Option<Box<Interest>>,
+    pub(crate) imported: Option<Box<InstalledImports>>,
+    /// Stream imports that other accounts have from this one, keyed by exported subject.
+    pub(crate) importers: Option<Box<Sublist>>,
     pub(crate) traffic: Traffic,
     pub(crate) conns: u32,
     pub(crate) slow_consumers: u64,
-    /// What other servers call it; empty until it is named.
+    /// Name used in server protocols; empty until `Engine::register_account` is called.
     pub(crate) name: Box<[u8]>,
-    /// Its place in a pool of connections to another server; without one it has a connection of its own.
-    pub(crate) slot: Option<u32>,
-    /// Other servers are told what the control plane wants in it.
+    /// Index of the pooled route that carries this account; `None` if it is pinned to a dedicated route.
+    pub(crate) pool_index: Option<u32>,
+    /// True for the system account, where the control plane's subscriptions are advertised to other servers.
     pub(crate) system: bool,
-    /// Its leaf node connections that are up.
-    pub(crate) leafs: Vec<u32>,
-    /// What a leaf node connection is told first; who hears it back is in a circle of servers.
+    /// Slots of the established leafnode connections.
+    pub(crate) leafnodes: Vec<u32>,
+    /// Loop detection subject advertised to leafnodes. Receiving it back means that the topology has a loop.
     pub(crate) loop_subject: Box<[u8]>,
-    /// Under which answers to requests of this account come back, once it has made one elsewhere.
-    pub(crate) answers: Option<Box<[u8]>>,
-    /// The same as `local` for its leaf nodes, by the number of their cluster; 0 is those without.
-    pub(crate) behind: BTreeMap<u32, BytesMap<u32>>,
-    /// The same for hubs and routes. Only the other routers of this node are told.
-    pub(crate) above: BytesMap<u32>,
-    /// The same for the other routers of this node. Only routes are told.
-    pub(crate) siblings: BytesMap<u32>,
-    /// Subscriptions of this server by `subject` or `subject queue`, counted while other servers are told of them.
-    pub(crate) local: BytesMap<u32>,
-    /// The same for the whole cluster, while other clusters are told: this server counts once, every other one once.
-    pub(crate) cluster_wide: BytesMap<u32>,
-    /// When the last subscription was made.
+    /// Prefix of the `_R_.` reply subjects in this account, set when the first one is allocated.
+    pub(crate) service_reply_prefix: Option<Box<[u8]>>,
+    /// Like `local_interest`, for leafnodes, keyed by their cluster ID (0 if unclustered).
+    pub(crate) leafnode_interest: BTreeMap<u32, BytesMap<u32>>,
+    /// Like `local_interest`, for hubs and routes. Advertised only to this node's other routers.
+    pub(crate) upstream_interest: BytesMap<u32>,
+    /// Like `local_interest`, for this node's other routers. Advertised only to routes.
+    pub(crate) sibling_interest: BytesMap<u32>,
+    /// Counts of advertised local subscriptions, keyed by `subject` or `subject queue`.
+    pub(crate) local_interest: BytesMap<u32>,
+    /// Cluster-wide interest advertised to gateways. Each interested server counts once.
+    pub(crate) cluster_interest: BytesMap<u32>,
+    /// Creation time of the newest subscription.
     pub(crate) newest_sub_ns: u64,
 }
 
-/// What an account imports, as it is installed.
+/// An account's imports, indexed for matching.
 #[derive(Debug)]
-pub(crate) struct Imported {
+pub(crate) struct InstalledImports {
     pub imports: Arc<Imports>,
-    /// For each stream import its number in the engine, and where it stands among the importers of its exporter.
-    pub streams: Vec<(u32, Place)>,
-    /// Service imports by their local subjects.
-    pub services: Interest,
+    /// For each stream import, its engine-wide ID and its position in the exporter's `importers`.
+    pub streams: Vec<(u32, Position)>,
+    /// Service imports by local subject.
+    pub services: Sublist,
 }
 
-/// How an account's subjects were looked up so far, and what is remembered of it (reference: operations 6.8).
+/// Sublist and match cache statistics of an account.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Lookups {
-    /// Subscriptions now.
+pub struct SublistStats {
+    /// Current number of subscriptions.
     pub subs: usize,
-    /// Subscriptions ever added.
+    /// Total subscriptions added.
     pub inserts: u64,
-    /// Subscriptions ever removed.
+    /// Total subscriptions removed.
     pub removes: u64,
-    /// Subjects looked up, beside those that a connection publishes to again and again.
+    /// Subject lookups, excluding those served by a connection's last match.
     pub matches: u64,
-    /// Of these, those whose route was remembered.
+    /// Lookups served from the match cache.
     pub hits: u64,
-    /// Routes that are remembered now.
-    pub remembered: usize,
-    /// Receivers of the remembered route that has most of them, and of all together.
+    /// Current number of cache entries.
+    pub cached: usize,
+    /// Largest fanout of any cache entry.
     pub fanout_max: usize,
-    /// See `fanout_max`.
+    /// Sum of the fanouts of all cache entries.
     pub fanout_total: usize,
 }
 
 impl Account {
-    /// Without `remember_routes` only the route in use is kept.
-    pub(crate) fn new(seed: u64, remember_routes: bool) -> Self {
+    /// Creates an empty account. Without `cache_enabled`, only the latest match result is retained.
+    pub(crate) fn new(seed: u64, cache_enabled: bool) -> Self {
         Self {
-            interest: Interest::new(seed),
-            routes: Routes::new(seed, if remember_routes { ROUTES_BYTES_MAX } else { 0 }),
+            sublist: Sublist::new(seed),
+            match_cache: MatchCache::new(seed, if cache_enabled { MATCH_CACHE_BYTES_MAX } else { 0 }),
             mappings: None,
             imported: None,
             importers: None,
@@ -96,40 +95,40 @@ impl Account {
             conns: 0,
             slow_consumers: 0,
             name: Box::default(),
-            slot: None,
+            pool_index: None,
             system: false,
-            leafs: Vec::new(),
+            leafnodes: Vec::new(),
             loop_subject: Box::default(),
-            answers: None,
-            behind: BTreeMap::new(),
-            above: BytesMap::with_hasher(seeded(seed)),
-            siblings: BytesMap::with_hasher(seeded(seed)),
-            local: BytesMap::with_hasher(seeded(seed)),
-            cluster_wide: BytesMap::with_hasher(seeded(seed)),
+            service_reply_prefix: None,
+            leafnode_interest: BTreeMap::new(),
+            upstream_interest: BytesMap::with_hasher(seeded_state(seed)),
+            sibling_interest: BytesMap::with_hasher(seeded_state(seed)),
+            local_interest: BytesMap::with_hasher(seeded_state(seed)),
+            cluster_interest: BytesMap::with_hasher(seeded_state(seed)),
             newest_sub_ns: 0,
         }
     }
 
-    /// Which messages may be published on a subject of this account.
+    /// Returns the restriction that applies to `subject` in this account.
     #[inline]
-    pub(crate) fn guard(&self, subject: &[u8]) -> Guard {
-        Guard::of(self.system, subject)
+    pub(crate) fn subject_scope(&self, subject: &[u8]) -> SubjectScope {
+        SubjectScope::classify(self.system, subject)
     }
 
-    pub(crate) fn lookups(&self) -> Lookups {
-        // One route in use is no memory.
-        let kept = usize::from(self.routes.remembers());
+    pub(crate) fn sublist_stats(&self) -> SublistStats {
+        // A disabled cache still holds the latest result; report it as empty.
+        let enabled = usize::from(self.match_cache.is_enabled());
         let (fanout_max, fanout_total) =
-            self.routes.fanouts().fold((0, 0), |(max, total), fanout| (fanout.max(max), total + fanout));
-        Lookups {
-            subs: self.interest.len(),
-            inserts: self.interest.inserts(),
-            removes: self.interest.inserts() - self.interest.len() as u64,
-            matches: self.routes.matches,
-            hits: self.routes.hits,
-            remembered: self.routes.len() * kept,
-            fanout_max: fanout_max * kept,
-            fanout_total: fanout_total * kept,
+            self.match_cache.fanouts().fold((0, 0), |(max, total), fanout| (fanout.max(max), total + fanout));
+        SublistStats {
+            subs: self.sublist.len(),
+            inserts: self.sublist.inserts(),
+            removes: self.sublist.inserts() - self.sublist.len() as u64,
+            matches: self.match_cache.matches,
+            hits: self.match_cache.hits,
+            cached: self.match_cache.len() * enabled,
+            fanout_max: fanout_max * enabled,
+            fanout_total: fanout_total * enabled,
         }
     }
 }

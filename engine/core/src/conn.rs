@@ -1,29 +1,29 @@
-//! One connection as the core sees it: who it is, what it may do, what it still has to be sent.
+//! Per-connection state: identity, limits, permissions and pending output.
 
 use std::sync::Arc;
 
-use crate::batch::Batch;
-use crate::codec::route::Dialect;
 use crate::errors::CloseReason;
 use crate::gateway_replies;
-use crate::gateways::Neighbour;
-use crate::hash::{seeded, BytesMap};
+use crate::gateways::GatewayState;
+use crate::hash::{seeded_state, BytesMap};
 use crate::outbuf::OutBuf;
-use crate::permit::{Permit, Replies};
-use crate::watch::Watch;
+use crate::permissions::{Permissions, ReplyGrants};
+use crate::protocol::server::Dialect;
+use crate::timeouts::TimeoutOverrides;
+use crate::write_deadline::WriteBatch;
 
-/// What the other end of a connection is.
+/// The type of peer on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ConnKind {
     /// A NATS client.
     Client,
-    /// The control plane itself: what it is sent becomes events.
+    /// The control plane. Messages delivered to it become events.
     Internal,
-    /// Another process of this node. It speaks like a client, but is neither counted nor shown as one.
+    /// Another process of this node. It uses the client protocol but is not counted or listed as a client.
     Link,
-    /// The streams that this process keeps.
+    /// The streams hosted by this process.
     Streams,
-    /// Another server of the cluster, which speaks the route protocol.
+    /// A route to another server in the cluster.
     Route,
     /// In a router: the role link to the node's jetstream_node.
     JetStream,
@@ -31,18 +31,18 @@ pub enum Kind {
     Router,
     /// In a router: the role link to another router of the same node.
     Sibling,
-    /// A leaf node: this server is its hub.
-    LeafBelow,
-    /// The hub that this server is a leaf node of.
-    LeafAbove,
-    /// A server of another cluster that takes messages and tells what it wants.
+    /// A leafnode whose hub is this server.
+    LeafSpoke,
+    /// A hub to which this server connects as a leafnode.
+    LeafHub,
+    /// An outbound gateway: this server sends messages and receives interest.
     GatewayOut,
-    /// A server of another cluster that sends messages and is told what is wanted here.
+    /// An inbound gateway: this server receives messages and sends interest.
     GatewayIn,
 }
 
-impl Kind {
-    /// The kind that the control plane calls by this name.
+impl ConnKind {
+    /// Parses the name that the control plane uses for a kind.
     pub fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "client" => Self::Client,
@@ -51,197 +51,194 @@ impl Kind {
             "jetstream" => Self::JetStream,
             "router" => Self::Router,
             "sibling" => Self::Sibling,
-            "leaf_below" => Self::LeafBelow,
-            "leaf_above" => Self::LeafAbove,
+            "leaf_below" => Self::LeafSpoke,
+            "leaf_above" => Self::LeafHub,
             "gateway_out" => Self::GatewayOut,
             "gateway_in" => Self::GatewayIn,
             _ => return None,
         })
     }
 
-    /// The name shown to users, to whom all roles of a node are the server.
+    /// Returns the user-facing name. All roles of a node appear as `server`.
     pub fn public_name(self) -> &'static str {
         match self {
             Self::Client => "client",
             Self::Internal | Self::Link | Self::Streams | Self::JetStream | Self::Router | Self::Sibling => "server",
             Self::Route => "route",
-            Self::LeafBelow | Self::LeafAbove => "leafnode",
+            Self::LeafSpoke | Self::LeafHub => "leafnode",
             Self::GatewayOut | Self::GatewayIn => "gateway",
         }
     }
 
-    /// A server of the cluster.
     pub(crate) fn is_route(self) -> bool {
         self == Self::Route
     }
 
-    /// A role link that speaks route frames.
+    /// Returns true for role links that use the route protocol.
     pub(crate) fn is_role_link(self) -> bool {
         matches!(self, Self::JetStream | Self::Router | Self::Sibling)
     }
 
-    /// This process, or another one of the same node.
+    /// Returns true if the peer is this process or another process of the same node.
     pub(crate) fn is_in_node(self) -> bool {
         self.is_role_link() || matches!(self, Self::Internal | Self::Link | Self::Streams)
     }
 
-    /// A leaf node connection, whichever side is the hub.
+    /// Returns true for either side of a leafnode connection.
     pub(crate) fn is_leaf(self) -> bool {
-        matches!(self, Self::LeafBelow | Self::LeafAbove)
+        matches!(self, Self::LeafSpoke | Self::LeafHub)
     }
 
-    /// A server of another cluster.
     pub(crate) fn is_gateway(self) -> bool {
         matches!(self, Self::GatewayOut | Self::GatewayIn)
     }
 
-    /// It speaks a server protocol: another server, or a role link.
+    /// Returns true if the peer uses a server protocol: another server or a role link.
     pub(crate) fn is_server(self) -> bool {
         !matches!(self, Self::Client | Self::Internal | Self::Link | Self::Streams)
     }
 }
 
-/// Which accounts a connection to another server of the cluster carries (reference: wire protocol 2.7).
+/// The accounts that a route carries.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Carried {
-    /// All: it is the only one to that server.
+pub enum RouteAccounts {
+    /// All accounts; this is the only route to the server.
     #[default]
     All,
-    /// Those with this place in the pool of connections.
-    Slot(u32),
-    /// The one that the connection belongs to. Lines do not name it.
-    Own,
+    /// The accounts assigned to this pool index.
+    Pooled(u32),
+    /// Only the connection's own account, which protocol lines omit.
+    Pinned,
 }
 
-/// What a client asked for in CONNECT (reference: wire protocol 1.5).
+/// Protocol options from a client's CONNECT.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wishes {
-    /// `+OK` for everything accepted.
+pub struct ConnectOptions {
+    /// Acknowledge each accepted operation with `+OK`.
     pub verbose: bool,
-    /// Publish subjects are checked.
+    /// Validate publish subjects.
     pub pedantic: bool,
-    /// Own messages come back.
+    /// Deliver the client's own messages to its subscriptions.
     pub echo: bool,
     /// Headers may be sent and received.
     pub headers: bool,
-    /// Requests that nobody hears are answered with 503.
+    /// Reply with status 503 to requests that have no subscribers.
     pub no_responders: bool,
 }
 
-impl Default for Wishes {
-    /// What holds for a client that never sends CONNECT.
+impl Default for ConnectOptions {
+    /// Returns the options of a client that never sends CONNECT.
     fn default() -> Self {
         Self { verbose: true, pedantic: true, echo: true, headers: false, no_responders: false }
     }
 }
 
-/// A rule of the control plane for listeners where nobody has to say who they are: the engine may settle a plain CONNECT
-/// by itself.
+/// Lets the engine accept an anonymous CONNECT without the control plane, on listeners that require no authentication.
 #[derive(Debug, PartialEq, Eq)]
-pub struct OpenRule {
-    /// The INFO after the first PONG: what comes before the client id, and after the client's address.
+pub struct NoAuthRule {
+    /// Template of the INFO sent after the first PONG: the parts before the client ID and after the client address.
     pub info: [Vec<u8>; 2],
-    /// Members of the note about a connection that are the same for all of them (`"account":"$G",...`).
-    pub about: Vec<u8>,
+    /// JSON fields common to the metadata of all such connections (`"account":"$G",...`).
+    pub metadata: Vec<u8>,
     /// Clients may use headers.
     pub headers: bool,
 }
 
-/// What is known of the server at the other end of a leaf node connection.
+/// The remote server of a leafnode connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LeafNode {
-    /// Name of its cluster, or empty.
+pub struct LeafnodeInfo {
+    /// Cluster name, or empty.
     pub cluster: Box<[u8]>,
-    /// It is not told what other leaf nodes want.
+    /// Do not advertise the interest of other leafnodes to this server.
     pub isolated: bool,
 }
 
-/// What another server of the cluster understands of lines on behalf of leaf nodes.
+/// A route peer's support for leafnode origin clusters in protocol lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Origins {
-    /// That they name the leaf node's cluster.
-    pub named: bool,
-    /// That they do so, too, when interest ends.
-    pub ended: bool,
-    /// That they come from a leaf node without a cluster.
-    pub unnamed: bool,
+pub struct OriginSupport {
+    /// The peer accepts an origin cluster in `LS+` and `LMSG`.
+    pub clustered: bool,
+    /// The peer also expects it in `LS-`.
+    pub on_unsubscribe: bool,
+    /// The peer accepts the `_` origin of an unclustered leafnode.
+    pub unclustered: bool,
 }
 
-/// Everything that admission decided about a connection.
+/// The identity, options and limits assigned to a connection when it is admitted.
 #[derive(Debug, Clone)]
 pub struct Admission {
-    /// Client id, unique for the life of the process.
+    /// Client ID, unique within this process.
     pub cid: u64,
-    /// Number of the account, as installed.
+    /// ID of an installed account.
     pub account: u32,
-    /// What the user may do; `None` is everything.
-    pub permit: Option<Arc<Permit>>,
-    /// What the client asked for.
-    pub wishes: Wishes,
-    /// Largest payload in bytes.
+    /// The user's permissions; `None` allows everything.
+    pub permissions: Option<Arc<Permissions>>,
+    /// Options from CONNECT.
+    pub options: ConnectOptions,
+    /// Maximum payload size in bytes.
     pub payload_max: u64,
-    /// Most subscriptions; `u32::MAX` is unlimited.
+    /// Maximum number of subscriptions; `u32::MAX` means unlimited.
     pub subs_max: u32,
     /// Ping interval in nanoseconds.
     pub ping_interval_ns: u64,
-    /// What else differs from the settings for all.
-    pub watch: Watch,
-    /// Sent after the PONG that answers the first PING, to a leaf node at once; empty for those that do not want it.
+    /// Per-connection overrides of the ping and write deadline settings.
+    pub timeouts: TimeoutOverrides,
+    /// INFO to send after the first PONG, or immediately to a leafnode. Empty if none is needed.
     pub first_pong_info: Box<[u8]>,
-    /// Opaque text about the connection that the control plane wants back in views and when it closes.
-    pub about: Box<[u8]>,
-    /// Members about the client for services of other accounts that may know who asks: before the account, after it, and
-    /// after the round trip time. `None` where nobody may.
+    /// Opaque control plane data, returned in monitoring views and in the close event.
+    pub metadata: Box<[u8]>,
+    /// JSON fields shared with services in other accounts, in three parts: before the account, after it, and after the
+    /// RTT. `None` if client details are not shared.
     pub client_info: Option<Arc<[Vec<u8>; 3]>>,
     /// True when the account is the system account.
     pub system: bool,
-    /// What the other end is.
-    pub kind: Kind,
-    /// Of a server of the cluster: which accounts it hears of here.
-    pub carried: Carried,
-    /// Nothing but CONNECT is accepted, and only within this time (0: without limit). `None` once that is settled.
-    pub connect_within_ns: Option<u64>,
-    /// A first frame other than CONNECT is put before the control plane instead of being refused.
-    pub silent_ok: bool,
-    /// How to settle a plain CONNECT without asking, until one was settled.
-    pub open_rule: Option<Arc<OpenRule>>,
-    /// The other end of a leaf node connection.
-    pub leaf: LeafNode,
-    /// What another server of the cluster understands.
-    pub origins: Origins,
-    /// Of a server of this cluster, or of another cluster: by what reply subjects name it.
+    /// The type of peer.
+    pub kind: ConnKind,
+    /// For a route, the accounts that it carries.
+    pub route_accounts: RouteAccounts,
+    /// Time allowed for CONNECT (0 means unlimited); no other frame is accepted before it. `None` once authenticated.
+    pub auth_timeout_ns: Option<u64>,
+    /// If the first frame is not CONNECT, consult the control plane instead of closing the connection.
+    pub connect_optional: bool,
+    /// Rule for accepting the first CONNECT without the control plane.
+    pub no_auth_rule: Option<Arc<NoAuthRule>>,
+    /// For a leafnode connection, the remote server.
+    pub leaf: LeafnodeInfo,
+    /// For a route, the peer's support for origin clusters.
+    pub origin_support: OriginSupport,
+    /// Hash that identifies the remote server (route) or cluster (gateway) in `_GR_.` reply subjects.
     pub peer_hash: Box<[u8]>,
-    /// A server of another cluster tells everything that it wants from the start.
+    /// The gateway starts in interest-only mode for all accounts.
     pub interest_only: bool,
     /// The server at the other end of a route has JetStream enabled.
     pub jetstream: bool,
-    /// It is natsfleet, so it throttles its own publishers when asked to.
+    /// The peer runs natsfleet and can throttle its publishers on request.
     pub natsfleet: bool,
 }
 
 impl Default for Admission {
-    /// Account 0 without restrictions: what tests and simulations start from.
+    /// Returns an unrestricted client in account 0, the starting point for tests and simulations.
     fn default() -> Self {
         Self {
             cid: 0,
             account: 0,
-            permit: None,
-            wishes: Wishes::default(),
+            permissions: None,
+            options: ConnectOptions::default(),
             payload_max: u64::MAX,
             subs_max: u32::MAX,
             ping_interval_ns: 0,
-            watch: Watch::default(),
+            timeouts: TimeoutOverrides::default(),
             first_pong_info: Box::default(),
-            about: Box::default(),
+            metadata: Box::default(),
             client_info: None,
             system: false,
-            connect_within_ns: None,
-            silent_ok: false,
-            open_rule: None,
-            kind: Kind::Client,
-            carried: Carried::All,
-            leaf: LeafNode::default(),
-            origins: Origins::default(),
+            auth_timeout_ns: None,
+            connect_optional: false,
+            no_auth_rule: None,
+            kind: ConnKind::Client,
+            route_accounts: RouteAccounts::All,
+            leaf: LeafnodeInfo::default(),
+            origin_support: OriginSupport::default(),
             peer_hash: Box::default(),
             interest_only: false,
             jetstream: false,
@@ -250,49 +247,49 @@ impl Default for Admission {
     }
 }
 
-/// How a connection came in, for those that the engine accepted itself. Kept until its CONNECT is settled.
+/// Details of a connection that the engine accepted itself. Retained until it authenticates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Arrival {
-    /// The door that it came through, as the control plane numbered it.
-    pub door: u32,
+pub struct AcceptInfo {
+    /// Listener ID assigned by the control plane.
+    pub listener: u32,
     /// Address of the peer.
     pub ip: Box<str>,
     /// Port of the peer.
     pub port: u16,
-    /// The challenge in its INFO, or empty.
+    /// Nonce sent in INFO, or empty.
     pub nonce: Box<[u8]>,
-    /// When, in nanoseconds of the wall clock.
+    /// Wall-clock accept time in nanoseconds.
     pub at_ns: u64,
 }
 
-/// Traffic of a connection. Bytes are header and payload, without protocol lines (reference: wire protocol 8.6).
+/// Traffic counters. Byte counts include headers and payload but not control lines.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Messages received from the peer.
     pub in_msgs: u64,
-    /// Their bytes.
+    /// Bytes received from the peer.
     pub in_bytes: u64,
     /// Messages sent to the peer.
     pub out_msgs: u64,
-    /// Their bytes.
+    /// Bytes sent to the peer.
     pub out_bytes: u64,
 }
 
 const PUB: &[u8] = b"PUB ";
 
-/// The last subject that a connection published to, and the route it took in an account.
+/// The last subject that a connection published to, and its match result.
 #[derive(Debug, Default)]
-pub(crate) struct LastRoute {
+pub(crate) struct LastMatch {
     pub account: u32,
-    /// The start of its control line, `PUB subject `; empty before the first one.
+    /// Control line prefix, `PUB subject `; empty before the first publish.
     pub line: Vec<u8>,
-    pub route: u32,
-    pub stamp: u64,
-    /// The route leads to nobody.
-    pub nobody: bool,
+    pub match_id: u32,
+    pub generation: u64,
+    /// The subject has no receivers.
+    pub no_interest: bool,
 }
 
-impl LastRoute {
+impl LastMatch {
     #[inline]
     pub(crate) fn subject(&self) -> &[u8] {
         self.line.get(PUB.len()..self.line.len().saturating_sub(1)).unwrap_or(&[])
@@ -306,40 +303,40 @@ impl LastRoute {
     }
 }
 
-/// A leaf node connection that is up.
+/// State of an established leafnode connection.
 #[derive(Debug)]
-pub(crate) struct Leaf {
-    /// Number of the cluster at the other end; 0 is none.
+pub(crate) struct LeafnodeState {
+    /// ID of the remote cluster; 0 if unclustered.
     pub cluster: u32,
-    /// What it was told that is wanted here: `subject` or `subject queue`, and how often.
-    pub told: BytesMap<u32>,
+    /// Interest counts advertised to the peer, keyed by `subject` or `subject queue`.
+    pub advertised: BytesMap<u32>,
 }
 
-/// A connection.
+/// State of one connection.
 #[derive(Debug)]
 pub struct Conn {
-    pub(crate) kind: Kind,
+    pub(crate) kind: ConnKind,
     pub(crate) admission: Admission,
     pub(crate) out: OutBuf,
     pub(crate) subs: BytesMap<u32>,
-    /// What another server wants in accounts that are not known here, and how many members that stands for.
-    pub(crate) unclaimed: BytesMap<u32>,
-    pub(crate) last: LastRoute,
-    pub(crate) replies: Option<Box<Replies>>,
-    /// What makes it a leaf node connection, once it is settled.
-    pub(crate) leaf: Option<Box<Leaf>>,
-    /// What is known of the other cluster behind it.
-    pub(crate) neighbour: Option<Box<Neighbour>>,
-    /// Where its answers to other clusters go.
-    pub(crate) ways: Option<Box<gateway_replies::Replies>>,
+    /// Remote interest in accounts that are not yet known locally, with queue weights.
+    pub(crate) deferred_interest: BytesMap<u32>,
+    pub(crate) last_match: LastMatch,
+    pub(crate) reply_grants: Option<Box<ReplyGrants>>,
+    /// Set once a leafnode connection is established.
+    pub(crate) leaf: Option<Box<LeafnodeState>>,
+    /// Set on gateway connections.
+    pub(crate) gateway: Option<Box<GatewayState>>,
+    /// Maps reply subjects delivered to this connection back to their `_GR_.` form.
+    pub(crate) gateway_replies: Option<Box<gateway_replies::ReplyMap>>,
     pub(crate) traffic: Traffic,
-    /// How often it had to rest because a receiver was nearly full.
+    /// Number of times this publisher was stalled by a slow subscriber.
     pub(crate) stalls: u64,
-    pub(crate) arrival: Option<Box<Arrival>>,
+    pub(crate) accept_info: Option<Box<AcceptInfo>>,
     pub(crate) closing: Option<CloseReason>,
-    /// Waiting for the control plane to answer a CONNECT.
+    /// Input is paused until the control plane responds, for example to a CONNECT.
     pub(crate) paused: bool,
-    pub(crate) touched: bool,
+    pub(crate) dirty: bool,
     pub(crate) first_ping_seen: bool,
     pub(crate) pings_out: u32,
     pub(crate) ping_sent_ns: u64,
@@ -347,30 +344,29 @@ pub struct Conn {
     pub(crate) rtt_at_ns: u64,
     pub(crate) opened_ns: u64,
     pub(crate) last_in_ns: u64,
-    /// Its timers were set once, when it was opened.
-    pub(crate) watched: bool,
+    pub(crate) timers_started: bool,
     pub(crate) ping_due_ns: u64,
     pub(crate) connect_due_ns: u64,
     pub(crate) timer_ns: u64,
-    /// Bytes of output that were lent to whoever is writing them.
-    pub(crate) lent: usize,
-    /// Output that the layers below NATS hold.
-    pub(crate) below: usize,
-    /// Memory held by what did not fit into the socket at the last flush, its bytes, and how long the socket has for them.
-    pub(crate) stuck: usize,
-    pub(crate) stuck_pending: usize,
-    pub(crate) batch: Batch,
-    /// A full socket is to be tried once more, since being late was forgiven.
-    pub(crate) again: bool,
-    /// It has made a wildcard subscription that overlaps its deny list. As in nats-server, consumer deliveries are checked
-    /// against that list from then on.
+    /// Output bytes currently handed to a writer.
+    pub(crate) in_flight: usize,
+    /// Output bytes buffered in the transport layers (TLS, WebSocket, compression).
+    pub(crate) transport_pending: usize,
+    /// Memory held by output that the socket did not accept in the last flush.
+    pub(crate) backlog_memory: usize,
+    pub(crate) backlog_pending: usize,
+    pub(crate) batch: WriteBatch,
+    /// Retry the write even if the socket is not reported writable. Set after a missed write deadline.
+    pub(crate) retry_write: bool,
+    /// The client has made a wildcard subscription that overlaps its deny list. As in nats-server, consumer deliveries
+    /// are checked against that list from then on.
     pub(crate) filters_deliveries: bool,
 }
 
 impl Conn {
     /// Whether this is either end of the link between a router and its jetstream_node.
     pub fn is_jetstream_link(&self) -> bool {
-        matches!(self.kind, Kind::JetStream | Kind::Router)
+        matches!(self.kind, ConnKind::JetStream | ConnKind::Router)
     }
 
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {
@@ -378,19 +374,19 @@ impl Conn {
             kind: admission.kind,
             admission,
             out: OutBuf::default(),
-            subs: BytesMap::with_hasher(seeded(seed)),
-            unclaimed: BytesMap::with_hasher(seeded(seed)),
-            last: LastRoute::default(),
-            replies: None,
+            subs: BytesMap::with_hasher(seeded_state(seed)),
+            deferred_interest: BytesMap::with_hasher(seeded_state(seed)),
+            last_match: LastMatch::default(),
+            reply_grants: None,
             leaf: None,
-            neighbour: None,
-            ways: None,
+            gateway: None,
+            gateway_replies: None,
             traffic: Traffic::default(),
             stalls: 0,
-            arrival: None,
+            accept_info: None,
             closing: None,
             paused: false,
-            touched: false,
+            dirty: false,
             first_ping_seen: false,
             pings_out: 0,
             ping_sent_ns: 0,
@@ -398,89 +394,88 @@ impl Conn {
             rtt_at_ns: 0,
             opened_ns: now_ns,
             last_in_ns: now_ns,
-            watched: false,
+            timers_started: false,
             ping_due_ns: 0,
             connect_due_ns: 0,
             timer_ns: 0,
-            lent: 0,
-            below: 0,
-            stuck: 0,
-            stuck_pending: 0,
-            batch: Batch::default(),
-            again: false,
+            in_flight: 0,
+            transport_pending: 0,
+            backlog_memory: 0,
+            backlog_pending: 0,
+            batch: WriteBatch::default(),
+            retry_write: false,
             filters_deliveries: false,
         }
     }
 
-    /// Whether what is wanted in an account is told over this connection to another server.
-    pub(crate) fn carries(&self, account: u32, slot: Option<u32>) -> bool {
-        match self.admission.carried {
-            Carried::All => true,
-            Carried::Slot(own) => slot == Some(own),
-            Carried::Own => self.admission.account == account,
+    /// Returns true if this route carries the account.
+    pub(crate) fn carries(&self, account: u32, pool_index: Option<u32>) -> bool {
+        match self.admission.route_accounts {
+            RouteAccounts::All => true,
+            RouteAccounts::Pooled(index) => pool_index == Some(index),
+            RouteAccounts::Pinned => self.admission.account == account,
         }
     }
 
-    /// Whether lines name the account.
-    pub(crate) fn names_accounts(&self) -> bool {
-        self.admission.carried != Carried::Own
+    /// Returns true if protocol lines include the account name.
+    pub(crate) fn sends_account_name(&self) -> bool {
+        self.admission.route_accounts != RouteAccounts::Pinned
     }
 
-    /// How its lines begin.
     pub(crate) fn dialect(&self) -> Dialect {
         match self.kind {
             kind if kind.is_leaf() => Dialect::Leaf,
             kind if kind.is_gateway() => Dialect::Gateway,
             kind if kind.is_role_link() => Dialect::RoleLink,
-            _ if self.names_accounts() => Dialect::Route,
-            _ => Dialect::Account,
+            _ if self.sends_account_name() => Dialect::Route,
+            _ => Dialect::PinnedRoute,
         }
     }
 
-    /// The number of the cluster at the other end of a leaf node connection; 0 is none.
+    /// Returns the ID of a leafnode's cluster, or 0 if there is none.
     pub(crate) fn cluster(&self) -> u32 {
         self.leaf.as_ref().map_or(0, |leaf| leaf.cluster)
     }
 
-    /// True once its CONNECT was accepted, or was not needed: it belongs to its account.
-    pub(crate) fn is_settled(&self) -> bool {
-        self.admission.connect_within_ns.is_none()
+    /// Returns true once CONNECT has been accepted, or if none is required.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.admission.auth_timeout_ns.is_none()
     }
 
-    /// Why the connection is being closed, if it is.
+    /// Returns the close reason if the connection is closing.
     pub fn closing(&self) -> Option<CloseReason> {
         self.closing
     }
 
-    /// True while no input may be processed.
+    /// Returns true while input processing is paused.
     pub fn paused(&self) -> bool {
         self.paused
     }
 
-    /// What is still to be sent, but for what was lent.
+    /// Returns the pending output, excluding any handed to a writer.
     pub fn out(&self) -> &OutBuf {
         &self.out
     }
 
-    /// True once something has come from the peer.
-    pub fn has_spoken(&self) -> bool {
+    /// Returns true once the peer has sent any data.
+    pub fn has_received_data(&self) -> bool {
         self.last_in_ns != self.opened_ns
     }
 
-    /// Messages that were received from the peer.
+    /// Returns the number of messages received from the peer.
     pub fn messages(&self) -> u64 {
         self.traffic.in_msgs
     }
 
-    /// The last round trip time that was measured, 0 before there is one.
+    /// Returns the last measured RTT, or 0 if there is none.
     pub fn rtt_ns(&self) -> u64 {
         self.rtt_ns
     }
 
-    /// Bytes that have not left yet, as far as is known.
+    /// Returns the number of unwritten bytes, including those handed to a writer.
     #[inline]
     pub fn pending(&self) -> usize {
-        self.out.pending() + self.lent
+        self.out.pending() + self.in_flight
     }
 }
 
@@ -490,19 +485,19 @@ pub struct Sub {
     pub(crate) conn: u32,
     pub(crate) account: u32,
     pub(crate) delivered: u64,
-    /// Deliveries after which it ends; 0 is never.
+    /// Auto-unsubscribe limit; 0 means none.
     pub(crate) max: u64,
-    /// 0 for a subscription of this server's clients; for interest of another server how many members it stands for.
+    /// 0 for a local subscription. For remote interest, the number of members that it represents.
     pub(crate) weight: u32,
-    /// Of another server's interest on behalf of a leaf node the number of that one's cluster; 0 is a leaf node without.
+    /// For interest that a route relays from a leafnode, the origin cluster ID (0 if unclustered).
     pub(crate) origin: Option<u32>,
-    /// Other servers were told that it is over: only what is on its way still comes.
-    pub(crate) quiet: bool,
-    /// When it was made; 0 is long ago.
-    pub(crate) made_ns: u64,
-    /// Messages must be held against the user's deny list one by one.
+    /// No longer advertised, but still receives messages that are in flight.
+    pub(crate) draining: bool,
+    /// Creation time; 0 if not tracked.
+    pub(crate) created_ns: u64,
+    /// Each message must be checked against the user's deny list.
     pub(crate) filtered: bool,
-    pub(crate) place: crate::fib::Place,
+    pub(crate) position: crate::sublist::Position,
     pub(crate) subject: Box<[u8]>,
     pub(crate) queue: Option<Box<[u8]>>,
     pub(crate) sid: Box<[u8]>,

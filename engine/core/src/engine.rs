@@ -1,92 +1,91 @@
-//! The engine: connections, accounts and subscriptions of one forwarding thread.
+//! The engine: the connections, accounts and subscriptions of one forwarding thread.
 //!
 //! ```text
-//! open ── feed ── feed ── … ── close          one connection's life, driven from outside
+//! open ── feed ── feed ── … ── close              connection lifecycle, driven by the caller
 //!           │
-//!           └─ touched() / out() / flushed()  who has output now
-//!           └─ events()                       what the control plane must hear
+//!           └─ take_dirty() / out() / flushed()   pending output
+//!           └─ events()                           events for the control plane
 //! ```
 //!
-//! Invariants: a subscription is in exactly one `Interest`; a connection that is closing has no subscriptions; output
-//! borrowed from an input is detached before that input goes away.
+//! Invariants: a subscription is in exactly one `Sublist`; a closing connection has no subscriptions; output that
+//! borrows from an input buffer is detached before that buffer is reused.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 use std::sync::Arc;
 
 use crate::account::Account;
-use crate::codec::client::{next_frame, Fault, Frame, Limits, Next};
-use crate::conn::{Admission, Arrival, Conn, Kind, Sub, Wishes};
-use crate::crossing::Crossings;
+use crate::buffer_pool::BufferPool;
+use crate::conn::{AcceptInfo, Admission, Conn, ConnKind, ConnectOptions, Sub};
+use crate::delivery::LINK_PENDING_MAX;
 use crate::errors::{self, CloseReason};
-use crate::event::{Event, Events};
+use crate::event::{Event, EventQueue};
+use crate::flush::record_slow_consumer;
 use crate::gateways::Gateways;
 use crate::hash::Rng;
-use crate::intake::Intake;
-use crate::leaving::count_slow;
+use crate::import_delivery::ImportState;
 use crate::mapping::Mappings;
-use crate::msgtrace::Tracing;
-use crate::outlet::LINK_PENDING_MAX;
-use crate::permit::Permit;
+use crate::message_trace::MessageTrace;
+use crate::permissions::Permissions;
+use crate::protocol::client::{next_frame, Frame, Limits, ParseError, Parsed};
+use crate::publish_batch::Tail;
 use crate::role_link::{JetStreamLink, RouterLink};
-use crate::runs::Tail;
 use crate::slab::Slab;
-use crate::spares::Spares;
+use crate::stream_input::Intake;
 use crate::totals::Totals;
 
-/// New output that one receiver, or all together, may collect before the drive is asked to flush in the middle of an
-/// input.
+/// Limits on new output, per receiver and in total, above which `feed` returns early so that the I/O driver can flush.
 pub(crate) const YIELD_BYTES: usize = 1 << 20;
 pub(crate) const YIELD_TOTAL_BYTES: usize = 16 << 20;
 
-/// Events of the droppable kind that wait for the control plane.
+/// Maximum number of droppable events queued for the control plane.
 const DROPPABLE_EVENTS_MAX: usize = 16_384;
 const DROPPABLE_EVENT_BYTES_MAX: usize = 32 << 20;
 
-/// Subscriptions that are reported of a connection when it closes.
+/// Maximum number of subscriptions listed in a close event.
 const CLOSED_SUBS_MAX: usize = 1024;
 
-/// Bytes of a trace line or payload that are kept.
+/// Traced lines and payloads are truncated to this length.
 pub(crate) const TRACE_BYTES_MAX: usize = 32 << 10;
 
-/// Limits that hold for all connections; they can change while running.
+/// Engine-wide settings, which can be reloaded at run time.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Bytes of arguments on a control line.
+    /// Maximum length of a control line's arguments.
     pub control_line_max: usize,
-    /// Bytes that may wait for one connection.
+    /// Maximum pending bytes per connection.
     pub pending_max: usize,
-    /// Bytes that may wait for all connections together.
+    /// Maximum pending bytes across all connections.
     pub pending_total_max: usize,
-    /// How long a socket may take for what waits when writing begins.
+    /// Time allowed to write one batch of pending output.
     pub write_deadline_ns: u64,
-    /// The same, for people.
+    /// The write deadline, formatted for log lines.
     pub write_deadline: Box<str>,
-    /// A client that is late with that stays if it has taken anything.
+    /// Keep a client that misses the write deadline if the write made progress.
     pub write_retry: bool,
-    /// Unanswered pings.
+    /// Maximum number of outstanding pings.
     pub ping_max: u32,
-    /// Tokens of a subscription's subject; 0 is unlimited.
+    /// Maximum tokens in a subscription subject; 0 means unlimited.
     pub sub_tokens_max: u32,
-    /// Report protocol lines.
+    /// Emit protocol trace events.
     pub trace: bool,
-    /// Of messages report the header block in place of the payload.
+    /// Trace message headers instead of payloads.
     pub trace_headers: bool,
-    /// Bytes of a payload that are reported; 0 is as many as ever are.
+    /// Maximum traced payload length; 0 uses the built-in limit.
     pub trace_body_max: usize,
-    /// A client's message is not queued for a receiver that is nearly full, and the client need not rest.
+    /// Drop client messages for a subscriber near its pending limit instead of stalling the publisher.
     pub no_stall: bool,
-    /// Remember the routes of subjects.
-    pub remember_routes: bool,
-    /// Report what only a log of details shows: accepted connections, subscriptions that reach their maximum.
-    pub report_details: bool,
-    /// Most connections at a time.
+    /// Enable the sublist match cache.
+    pub match_cache: bool,
+    /// Emit events that only the debug log uses: accepted connections and auto-unsubscribes.
+    pub debug_events: bool,
+    /// Maximum number of concurrent client connections.
     pub conns_max: u64,
-    /// Other servers of a cluster are told of subscriptions. It must be set before the first of these.
+    /// Propagate interest to routes. Must be set before the first subscription.
     pub routes: bool,
-    /// The same of other clusters. Then `routes` must be set, too.
+    /// Propagate interest to gateways. Requires `routes`.
     pub gateways: bool,
-    /// The same of other routers of this node. Then `routes` must be set, too.
+    /// Propagate interest to this node's other routers. Requires `routes`.
     pub siblings: bool,
 }
 
@@ -105,8 +104,8 @@ impl Default for Settings {
             trace_headers: false,
             trace_body_max: 0,
             no_stall: false,
-            remember_routes: true,
-            report_details: false,
+            match_cache: true,
+            debug_events: false,
             conns_max: 65_536,
             routes: false,
             gateways: false,
@@ -115,25 +114,25 @@ impl Default for Settings {
     }
 }
 
-/// How far `feed` came.
+/// The result of `Engine::feed`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Fed {
-    /// Bytes of the input that are done with.
+pub struct FeedResult {
+    /// Input bytes consumed.
     pub used: usize,
-    /// Bytes, counted from there, that are needed before calling again makes sense; 0 to call again right after a flush.
+    /// Bytes required after `used` before the next call; 0 means call again after flushing.
     pub need: usize,
-    /// Some receiver is nearly full: the publisher should rest a little.
+    /// A receiver is near its pending limit, so the publisher should be stalled briefly.
     pub stall: bool,
 }
 
-/// What comes of a first frame on a connection that is not settled.
-pub(crate) enum Unconnected {
-    Fine,
-    Asked,
-    Refused,
+/// The outcome of checking that a connection starts with CONNECT.
+pub(crate) enum ConnectCheck {
+    Proceed,
+    Deferred,
+    Rejected,
 }
 
-/// See the module documentation.
+/// The sans-IO state machine that parses input, routes messages and queues output.
 #[derive(Debug)]
 pub struct Engine {
     pub(crate) settings: Settings,
@@ -141,42 +140,40 @@ pub struct Engine {
     pub(crate) conns: Slab<Conn>,
     pub(crate) subs: Slab<Sub>,
     pub(crate) by_cid: HashMap<u64, u32>,
-    /// Routes and role links that are told of the interest here.
+    /// Routes and role links that receive interest updates.
     pub(crate) peers: Vec<u32>,
-    /// How many leaf node connections are up.
-    pub(crate) leafs: u32,
-    /// Numbers of clusters by name, from 1 on, and their names in that order.
+    /// Number of established leafnode connections.
+    pub(crate) leafnode_count: u32,
+    /// Leafnode cluster IDs by name. IDs start at 1; `cluster_names` is the reverse mapping.
     pub(crate) clusters: HashMap<Box<[u8]>, u32>,
     pub(crate) cluster_names: Vec<Box<[u8]>>,
-    /// Connections to other clusters.
     pub(crate) gateways: Gateways,
-    /// Numbers of the accounts that other servers may name.
+    /// Account IDs by the name used in server protocols.
     pub(crate) account_names: HashMap<Box<[u8]>, u32>,
-    pub(crate) touched: Vec<u32>,
-    /// Connections that must be closed once the current message is through.
-    pub(crate) doomed: Vec<(u32, CloseReason)>,
-    /// Subscriptions that reached their maximum during the current message.
-    pub(crate) spent: Vec<u32>,
-    pub(crate) events: Events,
+    pub(crate) dirty: Vec<u32>,
+    /// Connections to close after the current message has been delivered.
+    pub(crate) pending_closes: Vec<(u32, CloseReason)>,
+    /// Subscriptions that reached their auto-unsubscribe limit during the current message.
+    pub(crate) exhausted_subs: Vec<u32>,
+    pub(crate) events: EventQueue,
     pub(crate) timers: BinaryHeap<Reverse<(u64, u32, u64)>>,
     pub(crate) rng: Rng,
-    /// What takes messages from one account to another.
-    pub(crate) crossings: Crossings,
+    pub(crate) imports: ImportState,
     pub(crate) totals: Totals,
-    /// Memory of output that has left.
-    pub(crate) spares: Spares,
+    /// Output buffers available for reuse.
+    pub(crate) buffer_pool: BufferPool,
     pub(crate) scratch: Vec<u8>,
     pub(crate) line: Vec<u8>,
     pub(crate) tails: Vec<Tail>,
     pub(crate) stall: bool,
-    pub(crate) full: bool,
-    /// Bytes copied to receivers since the drive began to flush last.
-    pub(crate) fresh_bytes: usize,
-    /// The trace of the message under way, if it asked for one.
-    pub(crate) tracing: Option<Box<Tracing>>,
-    /// In a router: its role links.
+    pub(crate) needs_flush: bool,
+    /// Bytes copied to receivers since the last flush started.
+    pub(crate) unflushed_bytes: usize,
+    /// Trace of the current message, if it requested one.
+    pub(crate) tracing: Option<Box<MessageTrace>>,
+    /// Role link state, used in a router.
     pub(crate) jetstream: JetStreamLink,
-    /// In a jetstream_node: its role link, and what has arrived for the stream thread.
+    /// Role link state, used in a jetstream_node.
     pub(crate) router: RouterLink,
     pub(crate) intake: Intake,
     seed: u64,
@@ -184,12 +181,12 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// An engine without accounts or connections. `seed` must be unpredictable outside of simulations.
+    /// Creates an engine with no accounts or connections. Outside simulations, `seed` must be unpredictable.
     pub fn new(settings: Settings, seed: u64) -> Self {
         let mut conns = Slab::default();
         let internal = conns.insert(Conn::new(Self::internal_admission(), seed, 0));
-        let mut spares = Spares::default();
-        spares.heed(settings.pending_total_max);
+        let mut buffer_pool = BufferPool::default();
+        buffer_pool.set_pending_limit(settings.pending_total_max);
         Self {
             settings,
             accounts: Vec::new(),
@@ -197,26 +194,26 @@ impl Engine {
             subs: Slab::default(),
             by_cid: HashMap::new(),
             peers: Vec::new(),
-            leafs: 0,
+            leafnode_count: 0,
             clusters: HashMap::new(),
             cluster_names: Vec::new(),
             gateways: Gateways::default(),
             account_names: HashMap::new(),
-            touched: Vec::new(),
-            doomed: Vec::new(),
-            spent: Vec::new(),
-            events: Events::new(DROPPABLE_EVENTS_MAX, DROPPABLE_EVENT_BYTES_MAX),
+            dirty: Vec::new(),
+            pending_closes: Vec::new(),
+            exhausted_subs: Vec::new(),
+            events: EventQueue::new(DROPPABLE_EVENTS_MAX, DROPPABLE_EVENT_BYTES_MAX),
             timers: BinaryHeap::new(),
             rng: Rng::new(seed),
-            crossings: Crossings::new(seed),
+            imports: ImportState::new(seed),
             totals: Totals::default(),
-            spares,
+            buffer_pool,
             scratch: Vec::new(),
             line: Vec::new(),
             tails: Vec::new(),
             stall: false,
-            full: false,
-            fresh_bytes: 0,
+            needs_flush: false,
+            unflushed_bytes: 0,
             tracing: None,
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),
@@ -227,86 +224,89 @@ impl Engine {
     }
 
     fn internal_admission() -> Admission {
-        let wishes = Wishes { verbose: false, pedantic: false, echo: false, headers: true, no_responders: false };
-        Admission { wishes, system: true, kind: Kind::Internal, ..Admission::default() }
+        let options =
+            ConnectOptions { verbose: false, pedantic: false, echo: false, headers: true, no_responders: false };
+        Admission { options, system: true, kind: ConnKind::Internal, ..Admission::default() }
     }
 
-    /// Makes sure that accounts up to number `account` exist, and replaces its mappings.
+    /// Creates any missing accounts up to ID `account` and replaces that account's mappings.
     pub fn install_account(&mut self, account: u32, mappings: Option<Arc<Mappings>>) {
         while self.accounts.len() <= account as usize {
-            self.accounts.push(Account::new(self.seed ^ self.accounts.len() as u64, self.settings.remember_routes));
+            self.accounts.push(Account::new(self.seed ^ self.accounts.len() as u64, self.settings.match_cache));
         }
         if let Some(entry) = self.accounts.get_mut(account as usize) {
             entry.mappings = mappings.filter(|m| !m.is_empty());
-            // Connections remember routes of unmapped subjects by this stamp.
-            entry.routes.forget_everything();
-            self.retell_leafs(account);
-            self.jetstream.rules_changed();
+            // A connection's last match bypasses mappings, so it must be invalidated too.
+            entry.match_cache.reset();
+            self.resync_account_leafnodes(account);
+            self.jetstream.recheck_all_watches();
         }
     }
 
-    /// Replaces the limits.
+    /// Replaces the settings.
     pub fn set_settings(&mut self, settings: Settings) {
-        self.spares.heed(settings.pending_total_max);
+        self.buffer_pool.set_pending_limit(settings.pending_total_max);
         self.settings = settings;
     }
 
-    /// The limits in force.
+    /// Returns the current settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Takes a connection on. Its account must be installed.
+    /// Registers a connection and returns its slot. Its account must be installed.
     pub fn open(&mut self, admission: Admission, now_ns: u64) -> u32 {
         let cid = admission.cid;
         let kind = admission.kind;
         let slot = self.conns.insert(Conn::new(admission, self.seed ^ cid, now_ns));
         self.by_cid.insert(cid, slot);
-        if kind == Kind::Client {
+        if kind == ConnKind::Client {
             self.totals.conns += 1;
-            self.totals.conns_ever += 1;
+            self.totals.total_conns += 1;
         }
-        self.count_in(slot);
+        self.increment_account_conns(slot);
         self.start_timers(slot, now_ns);
         match kind {
-            Kind::Route | Kind::Sibling => self.join_peer(slot),
-            Kind::JetStream => self.attach_jetstream(slot),
-            Kind::Router => self.attach_router(slot),
-            Kind::GatewayIn | Kind::GatewayOut => self.join_gateway(slot, now_ns),
-            _ if kind.is_leaf() && self.conns.get(slot).is_some_and(Conn::is_settled) => self.join_leaf(slot),
+            ConnKind::Route | ConnKind::Sibling => self.attach_peer(slot),
+            ConnKind::JetStream => self.attach_jetstream(slot),
+            ConnKind::Router => self.attach_router(slot),
+            ConnKind::GatewayIn | ConnKind::GatewayOut => self.attach_gateway(slot, now_ns),
+            _ if kind.is_leaf() && self.conns.get(slot).is_some_and(Conn::is_authenticated) => {
+                self.attach_leafnode(slot)
+            }
             _ => {}
         }
         slot
     }
 
-    /// Counts a settled client into its account.
-    fn count_in(&mut self, slot: u32) {
-        let settled = self.conns.get(slot).filter(|conn| conn.kind == Kind::Client && conn.is_settled());
-        if let Some(account) = settled.and_then(|conn| self.accounts.get_mut(conn.admission.account as usize)) {
+    /// Adds an authenticated client to its account's connection count.
+    fn increment_account_conns(&mut self, slot: u32) {
+        let client = self.conns.get(slot).filter(|conn| conn.kind == ConnKind::Client && conn.is_authenticated());
+        if let Some(account) = client.and_then(|conn| self.accounts.get_mut(conn.admission.account as usize)) {
             account.conns += 1;
         }
     }
 
-    /// Takes a settled client out of its account's count.
-    fn count_out(&mut self, slot: u32) {
-        let settled = self.conns.get(slot).filter(|conn| conn.kind == Kind::Client && conn.is_settled());
-        if let Some(account) = settled.and_then(|conn| self.accounts.get_mut(conn.admission.account as usize)) {
+    /// Removes an authenticated client from its account's connection count.
+    fn decrement_account_conns(&mut self, slot: u32) {
+        let client = self.conns.get(slot).filter(|conn| conn.kind == ConnKind::Client && conn.is_authenticated());
+        if let Some(account) = client.and_then(|conn| self.accounts.get_mut(conn.admission.account as usize)) {
             account.conns = account.conns.saturating_sub(1);
         }
     }
 
-    /// Takes a connection on that came through a door of the engine. Above the limit of connections it is told so and
-    /// closed.
-    pub fn open_arrived(&mut self, admission: Admission, arrival: Arrival, greeting: &[u8], now_ns: u64) -> u32 {
+    /// Registers a connection from one of the engine's listeners and sends INFO. Closes it with `-ERR` if the
+    /// connection limit is exceeded.
+    pub fn open_accepted(&mut self, admission: Admission, accept_info: AcceptInfo, info: &[u8], now_ns: u64) -> u32 {
         let cid = admission.cid;
         let slot = self.open(admission, now_ns);
-        if self.settings.report_details {
-            self.events.push(Event::Arrived { cid, arrival: Box::new(arrival.clone()) });
+        if self.settings.debug_events {
+            self.events.push(Event::Accepted { cid, accept_info: Box::new(accept_info.clone()) });
         }
         if let Some(conn) = self.conns.get_mut(slot) {
-            conn.arrival = Some(Box::new(arrival));
+            conn.accept_info = Some(Box::new(accept_info));
         }
-        self.send(slot, greeting);
+        self.send(slot, info);
         if self.totals.conns > self.settings.conns_max {
             let text = errors::MAXIMUM_CONNECTIONS_EXCEEDED;
             self.close_now(slot, CloseReason::MaximumConnectionsExceeded, Some(text), text);
@@ -314,69 +314,68 @@ impl Engine {
         slot
     }
 
-    /// The connection in `slot`.
+    /// Returns the connection in `slot`.
     pub fn conn(&self, slot: u32) -> Option<&Conn> {
         self.conns.get(slot)
     }
 
-    /// Where the connection with this client id is.
+    /// Returns the slot of the connection with this client ID.
     pub fn slot_of(&self, cid: u64) -> Option<u32> {
         self.by_cid.get(&cid).copied()
     }
 
-    /// Events for the control plane.
-    pub fn events(&mut self) -> &mut Events {
+    /// Returns the queue of events for the control plane.
+    pub fn events(&mut self) -> &mut EventQueue {
         &mut self.events
     }
 
-    /// Counters of the whole engine.
+    /// Returns the engine-wide counters.
     pub fn totals(&self) -> Totals {
         Totals { subs: self.subs.len() as u64, punts: self.events.punts(), ..self.totals }
     }
 
-    /// Processes input of a connection, from a frame boundary on.
+    /// Processes a connection's input from `buffer[base..]`, which must start at a frame boundary.
     ///
-    /// `base` is where `input` starts within the buffer that flushes will be given, so that large payloads can be
-    /// borrowed from it.
-    pub fn feed(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> Fed {
+    /// Output may borrow large payloads from `buffer`, so the caller must flush with the same buffer.
+    pub fn feed(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
         if self.conns.get(slot).is_some_and(|conn| conn.kind.is_server()) {
-            return self.feed_route(slot, buffer, base, now_ns);
+            return self.feed_server(slot, buffer, base, now_ns);
         }
         let mut at = base;
         let mut need = 1;
         self.stall = false;
-        self.full = false;
+        self.needs_flush = false;
         let mut limits = match self.conns.get_mut(slot) {
             Some(conn) if conn.closing.is_none() => {
                 conn.last_in_ns = now_ns;
                 Limits {
                     control_line_max: self.settings.control_line_max,
                     payload_max: conn.admission.payload_max,
-                    headers: conn.admission.wishes.headers,
+                    headers: conn.admission.options.headers,
                 }
             }
-            _ => return Fed { used: buffer.len() - base, need: 1, stall: false },
+            _ => return FeedResult { used: buffer.len() - base, need: 1, stall: false },
         };
-        match self.refuse_unconnected(slot, buffer.get(base)) {
-            Unconnected::Fine => {}
-            Unconnected::Asked => return Fed { used: 0, need: 0, stall: false },
-            Unconnected::Refused => return Fed { used: buffer.len() - base, need: 1, stall: false },
+        match self.require_connect(slot, buffer.get(base)) {
+            ConnectCheck::Proceed => {}
+            ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
+            ConnectCheck::Rejected => return FeedResult { used: buffer.len() - base, need: 1, stall: false },
         }
         while at < buffer.len() {
-            at = self.pass_run(slot, buffer, at, &limits);
+            at = self.publish_batch(slot, buffer, at, &limits);
             match next_frame(buffer.get(at..).unwrap_or(&[]), &limits) {
-                Next::Frame(frame, used) => {
+                Parsed::Frame(frame, used) => {
                     at += used;
-                    self.handle(slot, frame, buffer, now_ns);
-                    self.settle();
+                    self.handle_client_frame(slot, frame, buffer, now_ns);
+                    self.run_deferred();
                     match self.conns.get(slot) {
                         Some(conn) if conn.closing.is_none() => {
                             if conn.paused {
                                 need = 0;
                                 break;
                             }
-                            // A CONNECT that was settled on the spot may have changed them.
-                            limits.headers = conn.admission.wishes.headers;
+                            // A fast-path CONNECT may have changed the limits.
+                            limits.headers = conn.admission.options.headers;
                             limits.payload_max = conn.admission.payload_max;
                         }
                         _ => {
@@ -384,27 +383,27 @@ impl Engine {
                             break;
                         }
                     }
-                    if self.full {
+                    if self.needs_flush {
                         need = 0;
                         break;
                     }
                 }
-                Next::Need(bytes) => {
+                Parsed::Incomplete(bytes) => {
                     need = bytes;
                     break;
                 }
-                Next::Fault(fault) => {
-                    self.fault(slot, fault, buffer.get(at..).unwrap_or(&[]));
-                    self.settle();
+                Parsed::Error(error) => {
+                    self.handle_parse_error(slot, error, buffer.get(at..).unwrap_or(&[]));
+                    self.run_deferred();
                     at = buffer.len();
                     break;
                 }
             }
         }
-        Fed { used: at - base, need, stall: self.stall }
+        FeedResult { used: at - base, need, stall: self.stall }
     }
 
-    fn handle(&mut self, slot: u32, frame: Frame<'_>, buffer: &[u8], now_ns: u64) {
+    fn handle_client_frame(&mut self, slot: u32, frame: Frame<'_>, buffer: &[u8], now_ns: u64) {
         if self.settings.trace {
             self.trace_in(slot, &frame);
         }
@@ -412,9 +411,9 @@ impl Engine {
             Frame::Publish(publish) => self.publish(slot, &publish, buffer, now_ns),
             Frame::Subscribe { subject, queue, sid } => self.subscribe(slot, subject, queue, sid),
             Frame::Unsubscribe { sid, max } => self.unsubscribe(slot, sid, max),
-            Frame::Ping => self.ping(slot, now_ns),
-            Frame::Pong => self.pong(slot, now_ns),
-            Frame::Connect(json) => self.connect(slot, json, now_ns),
+            Frame::Ping => self.handle_ping(slot, now_ns),
+            Frame::Pong => self.handle_pong(slot, now_ns),
+            Frame::Connect(json) => self.handle_connect(slot, json, now_ns),
             Frame::Info(json) => {
                 if let Some(conn) = self.conns.get(slot) {
                     self.events.push(Event::Info { cid: conn.admission.cid, json: json.into() });
@@ -428,57 +427,57 @@ impl Engine {
         }
     }
 
-    pub(crate) fn fault(&mut self, slot: u32, fault: Fault, rest: &[u8]) {
-        let shown = String::from_utf8_lossy(rest.get(..rest.len().min(32)).unwrap_or(&[])).into_owned();
-        match fault {
-            Fault::UnknownOperation => {
-                let detail = format!("Client parser ERROR, state=0, i=0: proto='{shown:?}...'");
+    pub(crate) fn handle_parse_error(&mut self, slot: u32, error: ParseError, rest: &[u8]) {
+        let excerpt = String::from_utf8_lossy(rest.get(..rest.len().min(32)).unwrap_or(&[])).into_owned();
+        match error {
+            ParseError::UnknownOperation => {
+                let detail = format!("Client parser ERROR, state=0, i=0: proto='{excerpt:?}...'");
                 self.close_now(slot, CloseReason::ProtocolViolation, Some(errors::UNKNOWN_PROTOCOL_OPERATION), &detail);
             }
-            Fault::ControlLine => {
+            ParseError::ControlLine => {
                 let detail = format!("maximum control line exceeded: limit {}", self.settings.control_line_max);
                 let text = errors::MAXIMUM_CONTROL_LINE_EXCEEDED;
                 self.close_now(slot, CloseReason::MaximumControlLineExceeded, Some(text), &detail);
             }
-            Fault::Payload(size) => {
+            ParseError::Payload(size) => {
                 let max = self.conns.get(slot).map_or(0, |conn| conn.admission.payload_max);
                 let detail = format!("maximum payload exceeded: {size} vs {max}");
                 let text = errors::MAXIMUM_PAYLOAD_VIOLATION;
                 self.close_now(slot, CloseReason::MaximumMessagePayloadExceeded, Some(text), &detail);
             }
-            Fault::Headers => {
+            ParseError::Headers => {
                 let detail = "message headers not supported";
                 self.close_now(slot, CloseReason::MessageHeaderViolation, None, detail);
             }
-            Fault::Arguments => {
-                let detail = format!("Client parser ERROR, bad arguments: proto='{shown:?}...'");
+            ParseError::Arguments => {
+                let detail = format!("Client parser ERROR, bad arguments: proto='{excerpt:?}...'");
                 self.close_now(slot, CloseReason::ProtocolViolation, None, &detail);
             }
         }
     }
 
-    /// A connection that has not been settled yet starts with something else than CONNECT: that ends it at the first byte
-    /// where authentication is required (reference: security 1.3), else the control plane is asked, with an empty CONNECT.
-    pub(crate) fn refuse_unconnected(&mut self, slot: u32, first: Option<&u8>) -> Unconnected {
-        let Some(conn) = self.conns.get(slot) else { return Unconnected::Refused };
-        if conn.admission.connect_within_ns.is_none() || first.is_none_or(|b| b.eq_ignore_ascii_case(&b'C')) {
-            return Unconnected::Fine;
+    /// Checks the first byte from an unauthenticated connection. If it cannot start a CONNECT, closes the connection
+    /// or, where CONNECT is optional, passes an empty one to the control plane.
+    pub(crate) fn require_connect(&mut self, slot: u32, first: Option<&u8>) -> ConnectCheck {
+        let Some(conn) = self.conns.get(slot) else { return ConnectCheck::Rejected };
+        if conn.admission.auth_timeout_ns.is_none() || first.is_none_or(|b| b.eq_ignore_ascii_case(&b'C')) {
+            return ConnectCheck::Proceed;
         }
-        if conn.admission.silent_ok {
-            self.connect(slot, b"", 0);
-            return Unconnected::Asked;
+        if conn.admission.connect_optional {
+            self.handle_connect(slot, b"", 0);
+            return ConnectCheck::Deferred;
         }
         let text = errors::AUTHORIZATION_VIOLATION;
         self.close_now(slot, CloseReason::AuthenticationFailure, Some(text), "authentication error");
-        Unconnected::Refused
+        ConnectCheck::Rejected
     }
 
-    pub(crate) fn connect(&mut self, slot: u32, json: &[u8], now_ns: u64) {
+    pub(crate) fn handle_connect(&mut self, slot: u32, json: &[u8], now_ns: u64) {
         if let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.rtt_ns == 0) {
-            // The first CONNECT answers INFO, which is a round trip as good as any.
+            // Use the time from INFO to the first CONNECT as the initial RTT.
             conn.rtt_ns = conn.last_in_ns.saturating_sub(conn.opened_ns).max(1);
         }
-        if !self.settings.trace && self.settle_plain(slot, json, now_ns) {
+        if !self.settings.trace && self.try_anonymous_connect(slot, json, now_ns) {
             return;
         }
         if let Some(conn) = self.conns.get_mut(slot) {
@@ -486,74 +485,74 @@ impl Engine {
             self.events.push(Event::Connect {
                 cid: conn.admission.cid,
                 json: json.into(),
-                arrival: conn.arrival.clone(),
+                accept_info: conn.accept_info.clone(),
             });
         }
     }
 
-    /// Answers a CONNECT on a connection that was admitted before: its subscriptions are gone, and it goes on as
-    /// `admission` says (reference: wire protocol 1.1). The client id stays.
+    /// Accepts a CONNECT on an open connection: removes its subscriptions, applies `admission` and resumes input. The
+    /// client ID is unchanged.
     pub fn readmit(&mut self, cid: u64, admission: Admission, now_ns: u64) -> Option<u32> {
         let slot = self.slot_of(cid)?;
         self.drop_subs(slot);
-        self.count_out(slot);
-        let verbose = admission.wishes.verbose;
+        self.decrement_account_conns(slot);
+        let verbose = admission.options.verbose;
         let conn = self.conns.get_mut(slot)?;
         if conn.kind.is_leaf() {
-            // Only now it is known which side is the hub.
+            // CONNECT determines which side is the hub.
             conn.kind = admission.kind;
         }
         let is_leaf = conn.kind.is_leaf();
         conn.admission = Admission { cid, ..admission };
         conn.paused = false;
-        conn.last = Default::default();
-        conn.replies = None;
-        conn.arrival = None;
-        self.count_in(slot);
+        conn.last_match = Default::default();
+        conn.reply_grants = None;
+        conn.accept_info = None;
+        self.increment_account_conns(slot);
         if verbose {
             self.send(slot, b"+OK\r\n");
         }
         if is_leaf {
-            self.join_leaf(slot);
+            self.attach_leafnode(slot);
         }
         self.start_timers(slot, now_ns);
-        self.settle();
+        self.run_deferred();
         Some(slot)
     }
 
-    /// Replaces what a connection may do, after a reload. Subscriptions that are no longer allowed are removed and the
-    /// client is told; their texts are returned for the log.
-    pub fn set_permit(&mut self, cid: u64, permit: Option<Arc<Permit>>) -> Vec<String> {
+    /// Replaces a connection's permissions after a reload. Removes subscriptions that are no longer allowed, sends the
+    /// client `-ERR` for each, and returns their descriptions for logging.
+    pub fn set_permissions(&mut self, cid: u64, permissions: Option<Arc<Permissions>>) -> Vec<String> {
         let Some(slot) = self.slot_of(cid) else { return Vec::new() };
         let Some(conn) = self.conns.get_mut(slot) else { return Vec::new() };
-        conn.admission.permit = permit;
-        conn.last = Default::default();
+        conn.admission.permissions = permissions;
+        conn.last_match = Default::default();
         if conn.kind.is_leaf() {
-            // Its messages are checked one by one, so its interest can stay.
-            self.retell_leaf(slot);
+            // Leafnode permissions are checked per message, so existing interest can stay.
+            self.resync_leafnode(slot);
             return Vec::new();
         }
         let subs: Vec<u32> = conn.subs.values().copied().collect();
         let removed = self.recheck_subs(slot, &subs);
-        self.settle();
+        self.run_deferred();
         removed
     }
 
-    /// Replaces the note about a connection.
-    pub fn set_about(&mut self, cid: u64, about: Box<[u8]>) {
+    /// Replaces a connection's metadata.
+    pub fn set_metadata(&mut self, cid: u64, metadata: Box<[u8]>) {
         if let Some(conn) = self.slot_of(cid).and_then(|slot| self.conns.get_mut(slot)) {
-            conn.admission.about = about;
+            conn.admission.metadata = metadata;
         }
     }
 
-    /// Replaces what services of other accounts may know about a connection.
+    /// Replaces the client details shared with services in other accounts.
     pub fn set_client_info(&mut self, cid: u64, info: Option<Arc<[Vec<u8>; 3]>>) {
         if let Some(conn) = self.slot_of(cid).and_then(|slot| self.conns.get_mut(slot)) {
             conn.admission.client_info = info;
         }
     }
 
-    /// Changes the limits of a connection, after a reload.
+    /// Updates a connection's limits after a reload.
     pub fn set_limits(&mut self, cid: u64, payload_max: u64, subs_max: u32) {
         if let Some(conn) = self.slot_of(cid).and_then(|slot| self.conns.get_mut(slot)) {
             conn.admission.payload_max = payload_max;
@@ -561,14 +560,15 @@ impl Engine {
         }
     }
 
-    /// Queues protocol bytes for a connection. One that asks for answers and never reads them is a slow consumer, too.
+    /// Queues protocol bytes. They count towards the pending limit, so a peer that never reads them becomes a slow
+    /// consumer.
     pub fn send(&mut self, slot: u32, bytes: &[u8]) {
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.out.push(bytes);
-            touch(&mut self.touched, conn, slot);
+            mark_dirty(&mut self.dirty, conn, slot);
             let pending_max = pending_max(conn.kind, &self.settings);
             if conn.pending() > pending_max && conn.closing.is_none() {
-                self.doomed.push((slot, CloseReason::SlowConsumerPendingBytes));
+                self.pending_closes.push((slot, CloseReason::SlowConsumerPendingBytes));
             }
         }
         if self.settings.trace && self.conns.get(slot).is_some_and(|conn| !conn.kind.is_role_link()) {
@@ -584,7 +584,8 @@ impl Engine {
         self.send(slot, &line);
     }
 
-    /// Closes a connection: `text` is sent as `-ERR` first. The drive still flushes what is queued, then ends the socket.
+    /// Closes a connection, first sending `text` as `-ERR`. The I/O driver flushes pending output before it closes the
+    /// socket.
     pub fn close(&mut self, cid: u64, reason: CloseReason, text: Option<&str>) {
         if let Some(slot) = self.slot_of(cid) {
             self.close_now(slot, reason, text, "");
@@ -592,37 +593,38 @@ impl Engine {
     }
 
     pub(crate) fn close_now(&mut self, slot: u32, reason: CloseReason, text: Option<&str>, detail: &str) {
-        if self.conns.get(slot).is_none_or(|conn| conn.closing.is_some() || conn.kind == Kind::Internal) {
+        if self.conns.get(slot).is_none_or(|conn| conn.closing.is_some() || conn.kind == ConnKind::Internal) {
             return;
         }
         if let Some(text) = text {
             self.send_err(slot, text.as_bytes());
         }
         let sub_views = self.sub_views_of(slot, CLOSED_SUBS_MAX);
-        self.part_leaf(slot);
+        self.detach_leafnode(slot);
         self.detach_jetstream(slot);
         self.detach_router(slot);
         let subs = self.drop_subs(slot);
-        self.count_out(slot);
+        self.decrement_account_conns(slot);
         self.peers.retain(|&peer| peer != slot);
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let kind = conn.kind;
         conn.closing = Some(reason);
-        touch(&mut self.touched, conn, slot);
-        if conn.kind == Kind::Client {
+        mark_dirty(&mut self.dirty, conn, slot);
+        if conn.kind == ConnKind::Client {
             self.totals.conns -= 1;
         }
         match reason {
             CloseReason::SlowConsumerPendingBytes | CloseReason::SlowConsumerWriteDeadline => {
-                let again = reason == CloseReason::SlowConsumerWriteDeadline && conn.batch.late().again;
-                count_slow(&mut self.totals, &mut self.accounts, conn, again);
+                let repeated =
+                    reason == CloseReason::SlowConsumerWriteDeadline && conn.batch.missed_deadline().repeated;
+                record_slow_consumer(&mut self.totals, &mut self.accounts, conn, repeated);
             }
-            CloseReason::StaleConnection => self.totals.stale_connections.count(kind),
+            CloseReason::StaleConnection => self.totals.stale_connections.increment(kind),
             _ => {}
         }
         let cid = conn.admission.cid;
         self.by_cid.remove(&cid);
-        self.report_abandoned(cid);
+        self.report_abandoned_requests(cid);
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let closed = Event::Closed {
             cid,
@@ -637,57 +639,57 @@ impl Engine {
             last_in_ns: conn.last_in_ns,
             rtt_ns: conn.rtt_ns,
             stalls: conn.stalls,
-            about: std::mem::take(&mut conn.admission.about),
-            arrival: conn.arrival.take(),
+            metadata: std::mem::take(&mut conn.admission.metadata),
+            accept_info: conn.accept_info.take(),
         };
         self.events.push(closed);
-        self.leave_gateway(slot, kind);
+        self.detach_gateway(slot, kind);
     }
 
-    /// The drive has ended the socket of a closing connection: forgets it.
-    pub fn forget(&mut self, slot: u32) {
-        self.unstick(slot);
+    /// Frees the slot of a closing connection after the I/O driver has closed its socket.
+    pub fn remove_conn(&mut self, slot: u32) {
+        self.clear_backlog(slot);
         if self.conns.get(slot).is_some_and(|conn| conn.closing.is_some()) {
             self.conns.remove(slot);
         }
     }
 
-    /// The peer went away, or its socket failed.
-    pub fn lost(&mut self, slot: u32, reason: CloseReason, detail: &str) {
+    /// Closes a connection after EOF or a socket error.
+    pub fn connection_lost(&mut self, slot: u32, reason: CloseReason, detail: &str) {
         self.close_now(slot, reason, None, detail);
     }
 
-    /// Takes care of what a message or frame left to do: cut receivers, ended subscriptions.
-    pub(crate) fn settle(&mut self) {
-        while let Some(sub) = self.spent.pop() {
+    /// Runs work deferred during delivery: auto-unsubscribes, slow consumer closes and interest watches.
+    pub(crate) fn run_deferred(&mut self) {
+        while let Some(sub) = self.exhausted_subs.pop() {
             self.remove_sub(sub);
         }
-        while let Some((slot, reason)) = self.doomed.pop() {
-            self.cut_slow(slot, reason);
+        while let Some((slot, reason)) = self.pending_closes.pop() {
+            self.close_slow_consumer(slot, reason);
         }
         self.check_watches();
     }
 
-    fn cut_slow(&mut self, slot: u32, reason: CloseReason) {
+    fn close_slow_consumer(&mut self, slot: u32, reason: CloseReason) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
         let detail = match reason {
-            CloseReason::SlowConsumerWriteDeadline => conn.late_text(&self.settings),
+            CloseReason::SlowConsumerWriteDeadline => conn.missed_deadline_log_line(&self.settings),
             _ => format!("Slow Consumer Detected: MaxPending of {} Exceeded", self.settings.pending_max),
         };
-        self.cut(slot, reason, &detail);
+        self.abort(slot, reason, &detail);
     }
 
-    /// Nothing more is said to a connection that is cut: what waits is dropped with the memory.
-    pub(crate) fn cut(&mut self, slot: u32, reason: CloseReason, detail: &str) {
+    /// Closes a connection and discards its pending output.
+    pub(crate) fn abort(&mut self, slot: u32, reason: CloseReason, detail: &str) {
         self.close_now(slot, reason, None, detail);
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.out = Default::default();
         }
-        self.unstick(slot);
+        self.clear_backlog(slot);
     }
 
-    /// A publisher has to rest because a receiver is nearly full.
-    pub fn stalled(&mut self, slot: u32) {
+    /// Records that a publisher was stalled by a slow receiver.
+    pub fn record_stall(&mut self, slot: u32) {
         self.totals.stalled += 1;
         if let Some(conn) = self.conns.get_mut(slot) {
             conn.stalls += 1;
@@ -699,21 +701,21 @@ impl Engine {
     }
 }
 
-/// Bytes that may wait for a connection.
-pub(crate) fn pending_max(kind: Kind, settings: &Settings) -> usize {
+/// Returns the pending byte limit for a kind of connection.
+pub(crate) fn pending_max(kind: ConnKind, settings: &Settings) -> usize {
     match kind {
-        Kind::Client | Kind::Internal => settings.pending_max,
-        // A role link is never cut. Messages are dropped instead, which bounds it.
+        ConnKind::Client | ConnKind::Internal => settings.pending_max,
+        // A role link is never closed as a slow consumer. Its buffer is bounded by dropping messages.
         kind if kind.is_role_link() => usize::MAX,
         _ => LINK_PENDING_MAX.max(settings.pending_max),
     }
 }
 
-/// Notes that a connection has something for the drive to flush.
+/// Schedules a connection for the next flush.
 #[inline]
-pub(crate) fn touch(touched: &mut Vec<u32>, conn: &mut Conn, slot: u32) {
-    if !conn.touched && conn.kind != Kind::Internal {
-        conn.touched = true;
-        touched.push(slot);
+pub(crate) fn mark_dirty(dirty: &mut Vec<u32>, conn: &mut Conn, slot: u32) {
+    if !conn.dirty && conn.kind != ConnKind::Internal {
+        conn.dirty = true;
+        dirty.push(slot);
     }
 }

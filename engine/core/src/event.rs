@@ -1,171 +1,171 @@
-//! What the core reports to the control plane.
+//! Events from the engine to the control plane.
 
 use std::collections::VecDeque;
 
-use crate::conn::{Arrival, Traffic};
+use crate::conn::{AcceptInfo, Traffic};
 use crate::errors::CloseReason;
-use crate::imports::{Outcome, Timed};
-use crate::view::SubView;
+use crate::imports::{LatencySample, Outcome};
+use crate::monitoring::SubView;
 
-/// Something a user may not do.
+/// The type of a permissions violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Violation {
-    /// Publishing to the subject.
+    /// Publish to a denied subject.
     Publish,
-    /// Publishing with that reply subject.
+    /// Publish with a reserved reply subject.
     Reply,
-    /// Subscribing.
+    /// Subscription to a denied subject.
     Subscribe,
 }
 
-/// Which way a protocol line went.
+/// Direction of a traced protocol line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Heading {
+pub enum Direction {
     /// From the peer.
     In,
     /// To the peer.
     Out,
-    /// Nowhere: something that the engine did by itself.
-    Within,
+    /// An internal operation, with nothing on the wire.
+    Internal,
 }
 
-/// What became of a traced message, in order.
+/// One step in the path of a traced message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
-    /// It went to a subscription.
-    Received {
-        /// Client id; 0 is the control plane.
+pub enum TraceStep {
+    /// Delivery to a subscription.
+    Egress {
+        /// Client ID; 0 for the control plane.
         cid: u64,
-        /// Number of the account, if that is another one.
+        /// Account ID, if the delivery went through an import.
         account: Option<u32>,
-        /// Subject of the subscription, as the account calls it in which the message is.
+        /// Subscription subject, in the namespace of the account where the message was matched.
         subject: Box<[u8]>,
         /// Queue group, or empty.
         queue: Box<[u8]>,
     },
-    /// Another account imports it as a stream.
-    Stream {
-        /// Number of that account.
+    /// The message passed through a stream export.
+    StreamExport {
+        /// ID of the importing account.
         account: u32,
-        /// What it is called there.
+        /// Subject in the importing account.
         to: Box<[u8]>,
     },
-    /// It is a request to another account.
-    Service {
-        /// Number of that account.
+    /// The message passed through a service import.
+    ServiceImport {
+        /// ID of the exporting account.
         account: u32,
-        /// What it was called before.
+        /// Subject in the importing account.
         from: Box<[u8]>,
-        /// What it is called there.
+        /// Subject in the exporting account.
         to: Box<[u8]>,
     },
 }
 
-impl Step {
+impl TraceStep {
     fn bytes(&self) -> usize {
-        let texts = match self {
-            Self::Received { subject, queue, .. } => subject.len() + queue.len(),
-            Self::Stream { to, .. } => to.len(),
-            Self::Service { from, to, .. } => from.len() + to.len(),
+        let string_bytes = match self {
+            Self::Egress { subject, queue, .. } => subject.len() + queue.len(),
+            Self::StreamExport { to, .. } => to.len(),
+            Self::ServiceImport { from, to, .. } => from.len() + to.len(),
         };
-        texts + 64
+        string_bytes + 64
     }
 }
 
-/// Who answered a timed request.
+/// The client that responded to a latency-tracked request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Responder {
     /// Client id.
     pub cid: u64,
-    /// Its `Admission::about`.
-    pub about: Box<[u8]>,
-    /// Last measured round trip; 0 is unknown.
+    /// The connection's `Admission::metadata`.
+    pub metadata: Box<[u8]>,
+    /// Last measured RTT; 0 if unknown.
     pub rtt_ns: u64,
 }
 
-/// A report. Connections are named by client id.
+/// An event for the control plane. Connections are identified by client ID.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// A CONNECT on a connection that was admitted before; it waits for `Core::readmit`.
+    /// A peer sent CONNECT. Its input is paused until `Engine::readmit`.
     Connect {
         /// Client id.
         cid: u64,
-        /// The JSON text.
+        /// The CONNECT JSON.
         json: Box<[u8]>,
-        /// How it came in, when this is its first CONNECT and the engine accepted it.
-        arrival: Option<Box<Arrival>>,
+        /// Set for the first CONNECT on a connection that the engine accepted.
+        accept_info: Option<Box<AcceptInfo>>,
     },
-    /// A connection was accepted by the engine (only while details are reported).
-    Arrived {
+    /// The engine accepted a connection. Requires `Settings::debug_events`.
+    Accepted {
         /// Client id.
         cid: u64,
-        /// How it came in.
-        arrival: Box<Arrival>,
+        /// Listener and peer address.
+        accept_info: Box<AcceptInfo>,
     },
-    /// A plain CONNECT was settled by an `OpenRule`.
+    /// The engine accepted an anonymous CONNECT under a `NoAuthRule`.
     Admitted {
         /// Client id.
         cid: u64,
-        /// Number of the account.
+        /// Account ID.
         account: u32,
     },
-    /// Another server of the cluster sent INFO; its connection waits for `Engine::proceed`.
-    Peer {
+    /// Another server sent INFO. Except on role links, input is paused until `Engine::resume_peer`.
+    PeerInfo {
         /// Client id of the connection.
         cid: u64,
-        /// The JSON text.
+        /// The INFO JSON.
         json: Box<[u8]>,
     },
-    /// A leaf node or a hub sent -ERR; its connection waits for `Engine::proceed`.
+    /// A leafnode or hub sent `-ERR`. Its input is paused until `Engine::resume_peer`.
     PeerError {
         /// Client id of the connection.
         cid: u64,
-        /// What it said.
+        /// The error message.
         text: Box<[u8]>,
     },
-    /// The peer sent INFO, which only matters if it is not JSON.
+    /// A client sent INFO, which is ignored unless the JSON is invalid.
     Info {
         /// Client id.
         cid: u64,
-        /// The JSON text.
+        /// The INFO JSON.
         json: Box<[u8]>,
     },
-    /// A connection is gone from the core.
+    /// A connection was closed.
     Closed {
         /// Client id.
         cid: u64,
-        /// Number of its account.
+        /// Account ID.
         account: u32,
-        /// Why.
+        /// Close reason.
         reason: CloseReason,
-        /// What was seen, for the log.
+        /// Details for the log.
         detail: Box<str>,
-        /// Its traffic.
+        /// Final traffic counters.
         traffic: Traffic,
-        /// Subscriptions that it had.
+        /// Number of subscriptions at close.
         subs: u32,
-        /// The first of them.
+        /// The subscriptions, possibly truncated.
         sub_views: Vec<SubView>,
-        /// Its output that was not sent yet, in bytes.
+        /// Unwritten output in bytes.
         pending: usize,
-        /// When it was taken on.
+        /// Time at which the connection was opened.
         opened_ns: u64,
-        /// When it last sent something.
+        /// Time of the last input.
         last_in_ns: u64,
-        /// Last measured round trip; 0 is unknown.
+        /// Last measured RTT; 0 if unknown.
         rtt_ns: u64,
-        /// How often it had to rest because a receiver was nearly full.
+        /// Number of times the connection was stalled by a slow receiver.
         stalls: u64,
-        /// Its `Admission::about`.
-        about: Box<[u8]>,
-        /// How it came in, if it was never admitted and the engine accepted it.
-        arrival: Option<Box<Arrival>>,
+        /// The connection's `Admission::metadata`.
+        metadata: Box<[u8]>,
+        /// Set if the engine accepted the connection and it never authenticated.
+        accept_info: Option<Box<AcceptInfo>>,
     },
     /// A message for the control plane.
     Deliver {
-        /// The tag that it subscribed with.
+        /// Tag of the matching subscription.
         tag: u64,
-        /// Number of the account.
+        /// Account ID.
         account: u32,
         /// Client id of the publisher; 0 for the control plane.
         from: u64,
@@ -173,18 +173,18 @@ pub enum Event {
         subject: Box<[u8]>,
         /// Reply subject, or empty.
         reply: Box<[u8]>,
-        /// Bytes of header at the start of `body`.
+        /// Header length at the start of `body`.
         header_bytes: usize,
         /// Header and payload.
         body: Box<[u8]>,
     },
-    /// A message asked for a trace of its path.
-    Traced {
+    /// A message trace has completed.
+    MessageTrace {
         /// Client id of the publisher.
         cid: u64,
-        /// Number of its account.
+        /// The publisher's account ID.
         account: u32,
-        /// Subject that the trace event goes to.
+        /// Subject on which to publish the trace event.
         destination: Box<[u8]>,
         /// Subject as published.
         subject: Box<[u8]>,
@@ -192,70 +192,70 @@ pub enum Event {
         mapped: Box<[u8]>,
         /// Header block.
         header: Box<[u8]>,
-        /// Bytes of header and payload.
+        /// Size of headers plus payload.
         bytes: usize,
         /// The event may be compressed.
         gzip: bool,
-        /// What became of it.
-        steps: Vec<Step>,
-        /// How much more did.
-        unnamed: usize,
+        /// The message's path, in order.
+        steps: Vec<TraceStep>,
+        /// Number of steps dropped over the limit.
+        omitted: usize,
     },
-    /// A request whose answer is timed has come to its end.
-    Served {
-        /// Number of the account whose service it is.
+    /// A latency-tracked request has completed or failed.
+    ServiceLatency {
+        /// ID of the exporting account.
         account: u32,
-        /// How it ended.
+        /// Outcome of the request.
         outcome: Outcome,
-        /// What is known of the request.
-        timed: Box<Timed>,
-        /// From the request to its end.
-        took_ns: u64,
-        /// Who answered, if that was a client here.
+        /// Data recorded when the request was published.
+        sample: Box<LatencySample>,
+        /// Time since the request was published.
+        elapsed_ns: u64,
+        /// The responder, if it is a local client.
         responder: Option<Box<Responder>>,
     },
-    /// A user tried what it may not do.
+    /// A permissions violation.
     Violation {
         /// Client id.
         cid: u64,
-        /// What kind.
+        /// The denied operation.
         kind: Violation,
         /// Subject, or reply subject.
         subject: Box<[u8]>,
         /// Queue group, or empty.
         queue: Box<[u8]>,
-        /// The client's name for the subscription, or empty.
+        /// Subscription ID, or empty.
         sid: Box<[u8]>,
     },
-    /// A subscription gets the last message that it was to get (only while details are reported).
-    Spent {
+    /// A subscription reached its auto-unsubscribe limit. Requires `Settings::debug_events`.
+    AutoUnsubscribed {
         /// Client id.
         cid: u64,
-        /// The client's name for the subscription.
+        /// Subscription ID.
         sid: Box<[u8]>,
-        /// Its maximum.
+        /// The auto-unsubscribe limit.
         max: u64,
     },
-    /// Interest in a subject that the control plane watches came or went.
+    /// Interest changed in a subject that the control plane watches.
     Interest {
-        /// The id of the watch.
+        /// Watch ID.
         watch: u64,
         /// Whether the subject has a literal subscription.
         interested: bool,
     },
-    /// A receiver is slow and may stay, or is not slow any more; or a role link dropped a frame.
-    Slow {
+    /// A slow consumer was kept open or has recovered, or a role link dropped a frame.
+    SlowConsumer {
         /// Client id.
         cid: u64,
-        /// For the log.
+        /// The log message.
         text: Box<str>,
     },
-    /// A protocol line, for the log (only while tracing is on).
+    /// A protocol trace line. Requires `Settings::trace`.
     Trace {
         /// Client id.
         cid: u64,
-        /// Where it went.
-        heading: Heading,
+        /// Direction of the line.
+        direction: Direction,
         /// The line without CRLF.
         line: Box<[u8]>,
         /// Header and payload of a message.
@@ -263,13 +263,13 @@ pub enum Event {
     },
 }
 
-/// Events of two priorities: those that the control plane must see, and those that may be dropped when it is too slow.
+/// A two-priority queue: reliable events, and events that are dropped if the control plane falls behind.
 ///
-/// The first kind is bounded by what causes it: at most one waiting CONNECT, one admission and one close per connection.
-/// The subscriptions that a close tells of are left out when too many bytes of them wait already.
+/// Reliable events are bounded by their source: at most one pending CONNECT, one admission and one close per
+/// connection. Close events omit their subscription list once the queued lists exceed a byte limit.
 #[derive(Debug)]
-pub struct Events {
-    sure: VecDeque<Event>,
+pub struct EventQueue {
+    reliable: VecDeque<Event>,
     droppable: VecDeque<Event>,
     droppable_max: usize,
     droppable_bytes: usize,
@@ -280,7 +280,7 @@ pub struct Events {
     urgent: bool,
 }
 
-/// What views of subscriptions take.
+/// Returns the memory used by `views`.
 fn subs_bytes(views: &[SubView]) -> usize {
     views
         .iter()
@@ -289,39 +289,39 @@ fn subs_bytes(views: &[SubView]) -> usize {
 }
 
 impl Event {
-    /// Bytes that came from a peer and wait with the event.
+    /// Returns the size of the peer-supplied data that counts towards the droppable byte limit.
     fn payload_bytes(&self) -> usize {
         match self {
             Self::Info { json, .. } => json.len(),
             Self::Deliver { subject, reply, body, .. } => subject.len() + reply.len() + body.len(),
-            Self::Traced { destination, subject, mapped, header, steps, .. } => {
-                let told: usize = steps.iter().map(Step::bytes).sum();
-                destination.len() + subject.len() + mapped.len() + header.len() + told
+            Self::MessageTrace { destination, subject, mapped, header, steps, .. } => {
+                let step_bytes: usize = steps.iter().map(TraceStep::bytes).sum();
+                destination.len() + subject.len() + mapped.len() + header.len() + step_bytes
             }
             Self::Violation { subject, queue, sid, .. } => subject.len() + queue.len() + sid.len(),
-            Self::Spent { sid, .. } => sid.len(),
-            Self::Slow { text, .. } => text.len(),
-            Self::Served { timed, responder, .. } => {
-                timed.bytes() + responder.as_ref().map_or(0, |responder| responder.about.len())
+            Self::AutoUnsubscribed { sid, .. } => sid.len(),
+            Self::SlowConsumer { text, .. } => text.len(),
+            Self::ServiceLatency { sample, responder, .. } => {
+                sample.bytes() + responder.as_ref().map_or(0, |responder| responder.metadata.len())
             }
             Self::Trace { line, body, .. } => line.len() + body.as_ref().map_or(0, |body| body.len()),
             Self::Connect { .. }
-            | Self::Peer { .. }
+            | Self::PeerInfo { .. }
             | Self::PeerError { .. }
             | Self::Admitted { .. }
-            | Self::Arrived { .. }
+            | Self::Accepted { .. }
             | Self::Interest { .. }
             | Self::Closed { .. } => 0,
         }
     }
 }
 
-impl Events {
-    /// An empty queue that holds at most `droppable_max` events of the droppable kind, with at most
-    /// `droppable_bytes_max` bytes of peers in them.
+impl EventQueue {
+    /// Creates a queue that holds up to `droppable_max` droppable events with up to `droppable_bytes_max` bytes of peer
+    /// data.
     pub fn new(droppable_max: usize, droppable_bytes_max: usize) -> Self {
         Self {
-            sure: VecDeque::new(),
+            reliable: VecDeque::new(),
             droppable: VecDeque::new(),
             droppable_max,
             droppable_bytes: 0,
@@ -342,13 +342,13 @@ impl Events {
                     sub_views.clear();
                 }
                 self.closed_subs_bytes += subs_bytes(sub_views);
-                self.sure.push_back(event);
+                self.reliable.push_back(event);
             }
-            Event::Connect { .. } | Event::Peer { .. } | Event::PeerError { .. } => {
+            Event::Connect { .. } | Event::PeerInfo { .. } | Event::PeerError { .. } => {
                 self.punts += 1;
-                self.sure.push_back(event);
+                self.reliable.push_back(event);
             }
-            Event::Admitted { .. } | Event::Interest { .. } => self.sure.push_back(event),
+            Event::Admitted { .. } | Event::Interest { .. } => self.reliable.push_back(event),
             _ if self.droppable.len() >= self.droppable_max || self.droppable_bytes >= self.droppable_bytes_max => {
                 self.dropped += 1;
             }
@@ -359,9 +359,9 @@ impl Events {
         }
     }
 
-    /// Takes the next event, the important ones first.
+    /// Removes the next event, reliable events first.
     pub fn pop(&mut self) -> Option<Event> {
-        if let Some(event) = self.sure.pop_front() {
+        if let Some(event) = self.reliable.pop_front() {
             if let Event::Closed { sub_views, .. } = &event {
                 self.closed_subs_bytes -= subs_bytes(sub_views);
             }
@@ -372,28 +372,28 @@ impl Events {
         Some(event)
     }
 
-    /// True when something waits that somebody is waiting for. Ends of connections can wait a little and come in batches.
+    /// Returns true if the control plane should be woken now. Admission and close events can be delayed and batched.
     pub fn is_urgent(&self) -> bool {
         self.urgent && !self.is_empty()
     }
 
-    /// How many frames were handed up for a decision so far.
+    /// Returns the total number of frames passed to the control plane for a decision.
     pub fn punts(&self) -> u64 {
         self.punts
     }
 
-    /// How many wait.
+    /// Returns the number of queued events.
     pub fn len(&self) -> usize {
-        self.sure.len() + self.droppable.len()
+        self.reliable.len() + self.droppable.len()
     }
 
-    /// True when nothing waits.
+    /// Returns true if no events are queued.
     pub fn is_empty(&self) -> bool {
-        self.sure.is_empty() && self.droppable.is_empty()
+        self.reliable.is_empty() && self.droppable.is_empty()
     }
 
-    /// Moves everything that waits in `other` here, within the bound.
-    pub fn absorb(&mut self, other: &mut Events) {
+    /// Moves all events from `other` into this queue, subject to its limits.
+    pub fn append(&mut self, other: &mut EventQueue) {
         while let Some(event) = other.pop() {
             self.push(event);
         }
@@ -401,7 +401,7 @@ impl Events {
         self.dropped += std::mem::take(&mut other.dropped);
     }
 
-    /// How many droppable events were dropped so far.
+    /// Returns the total number of dropped events.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
@@ -425,8 +425,8 @@ mod tests {
     }
 
     #[test]
-    fn messages_wait_up_to_a_number_of_bytes() {
-        let mut events = Events::new(100, 1000);
+    fn droppable_events_respect_byte_limit() {
+        let mut events = EventQueue::new(100, 1000);
         for _ in 0..10 {
             events.push(message(400));
         }
@@ -440,8 +440,8 @@ mod tests {
     }
 
     #[test]
-    fn closings_tell_of_their_subscriptions_up_to_a_number_of_bytes() {
-        let mut events = Events::new(1, 1000);
+    fn close_events_omit_subscriptions_over_byte_limit() {
+        let mut events = EventQueue::new(1, 1000);
         let view = SubView {
             cid: 1,
             account: 0,
@@ -464,29 +464,29 @@ mod tests {
             last_in_ns: 0,
             rtt_ns: 0,
             stalls: 0,
-            about: Box::default(),
-            arrival: None,
+            metadata: Box::default(),
+            accept_info: None,
         };
         for _ in 0..10 {
             events.push(closed());
         }
-        let told = |event| matches!(event, Event::Closed { sub_views, .. } if !sub_views.is_empty());
-        assert_eq!(std::iter::from_fn(|| events.pop()).filter(|event| told(event.clone())).count(), 3);
+        let has_subs = |event| matches!(event, Event::Closed { sub_views, .. } if !sub_views.is_empty());
+        assert_eq!(std::iter::from_fn(|| events.pop()).filter(|event| has_subs(event.clone())).count(), 3);
         assert_eq!(events.closed_subs_bytes, 0);
         events.push(closed());
-        assert!(events.pop().is_some_and(told));
+        assert!(events.pop().is_some_and(has_subs));
     }
 
     #[test]
-    fn closings_are_never_dropped() {
-        let mut events = Events::new(1, 1);
-        let mut other = Events::new(1, 1);
+    fn reliable_events_are_never_dropped() {
+        let mut events = EventQueue::new(1, 1);
+        let mut other = EventQueue::new(1, 1);
         for cid in 0..100 {
             let json = Box::default();
-            other.push(Event::Connect { cid, json, arrival: None });
+            other.push(Event::Connect { cid, json, accept_info: None });
             other.push(message(1));
         }
-        events.absorb(&mut other);
+        events.append(&mut other);
         assert_eq!(events.dropped(), 99);
         assert_eq!(std::iter::from_fn(|| events.pop()).count(), 101);
     }

@@ -2,29 +2,29 @@
 
 use std::collections::HashMap;
 
-/// Builds hashers from a seed that the drive picks at start-up, so that keys cannot be chosen to collide
-/// and a simulation can repeat a run.
-pub type Seeded = foldhash::quality::SeedableRandomState;
+/// Hash state seeded by the I/O driver at startup. The seed prevents crafted collisions and makes simulations
+/// reproducible.
+pub type SeededState = foldhash::quality::SeedableRandomState;
 
 /// A map keyed by bytes.
-pub type BytesMap<V> = HashMap<Box<[u8]>, V, Seeded>;
+pub type BytesMap<V> = HashMap<Box<[u8]>, V, SeededState>;
 
-/// The hasher for `seed`.
-pub fn seeded(seed: u64) -> Seeded {
-    Seeded::with_seed(seed, foldhash::SharedSeed::global_fixed())
+/// Returns the hash state for `seed`.
+pub fn seeded_state(seed: u64) -> SeededState {
+    SeededState::with_seed(seed, foldhash::SharedSeed::global_fixed())
 }
 
-/// A small deterministic generator (SplitMix64) for choices that need no secrecy: queue members, mapping weights.
+/// A deterministic, non-cryptographic RNG (SplitMix64), used to pick queue members and weighted mappings.
 #[derive(Debug, Clone)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator that repeats itself for the same seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     #[inline]
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -34,14 +34,14 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`, nearly uniform; 0 for a bound of 0.
+    /// Returns a nearly uniform value in `0..bound`, or 0 if `bound` is 0.
     #[inline]
     pub fn below(&mut self, bound: u32) -> u32 {
         ((u64::from((self.next_u64() >> 32) as u32) * u64::from(bound)) >> 32) as u32
     }
 }
 
-/// SipHash-2-4: a keyed hash whose outputs tell nothing about the key or about each other, for what must not be guessed.
+/// Computes SipHash-2-4, a keyed hash for values that must be unguessable.
 pub fn siphash(key: (u64, u64), message: &[u8]) -> u64 {
     let mut v = [
         key.0 ^ 0x736f_6d65_7073_6575,
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn siphash_gives_the_published_values() {
+    fn siphash_matches_reference_vectors() {
         let key = (0x0706_0504_0302_0100, 0x0f0e_0d0c_0b0a_0908);
         let message: Vec<u8> = (0..15).collect();
         assert_eq!(siphash(key, &message), 0xa129_ca61_49be_45e5);

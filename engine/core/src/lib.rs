@@ -1,60 +1,61 @@
-//! The deciding half of the engine: bytes in, effects out.
+//! The sans-IO core of the engine: protocol parsing, subject matching and message delivery.
 //!
-//! Nothing here opens a socket, starts a thread, reads a clock or touches Python. Time comes in as `now_ns`.
+//! This crate opens no sockets, starts no threads, reads no clock and does not call Python. Callers pass the time as
+//! `now_ns`.
 #![forbid(unsafe_code)]
 
 pub mod account;
-mod batch;
-pub mod codec;
+mod anonymous_connect;
+pub mod buffer_pool;
 pub mod conn;
-mod crossing;
+mod consumer_delivery;
+mod deferred_interest;
+mod delivery;
 pub mod engine;
 pub mod errors;
 pub mod event;
-pub mod fib;
-mod forward;
+pub mod explain;
+mod flush;
+mod forwarding_rules;
 mod gateway_interest;
 mod gateway_replies;
 pub mod gateways;
 pub mod hash;
-mod hops;
+mod import_delivery;
 pub mod imports;
-pub mod intake;
-mod leaf_interest;
-mod leafs;
-mod leaving;
+mod leafnode_interest;
+mod leafnodes;
 pub mod mapping;
+mod matching;
 mod message;
-mod msgtrace;
+mod message_trace;
+pub mod monitoring;
 pub mod outbuf;
-pub mod outgoing;
-mod outlet;
 mod peers;
-pub mod permit;
-mod propagation;
+pub mod permissions;
+pub mod protocol;
+mod protocol_trace;
 mod publish;
-mod pushed;
+mod publish_batch;
 mod quote;
+mod remote_delivery;
 pub mod reserved;
-mod resolve;
 pub mod role_link;
-mod route_rights;
-mod runs;
+mod route_interest;
+mod route_permissions;
 pub mod s2;
-mod settle;
 pub mod slab;
-pub mod spares;
+pub mod stream_input;
+pub mod stream_output;
 pub mod subject;
 mod subject_table;
+pub mod sublist;
 mod subscribe;
+#[cfg(test)]
+mod test_vectors;
+pub mod timeouts;
 mod timers;
 pub mod totals;
-mod trace;
 pub mod trace_headers;
-mod unclaimed;
-#[cfg(test)]
-mod vectors;
-pub mod view;
-pub mod watch;
-pub mod why;
-pub mod ws;
+pub mod websocket;
+mod write_deadline;

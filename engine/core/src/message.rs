@@ -1,55 +1,55 @@
-//! A message on its way to receivers.
+//! The in-flight message and helpers that encode it.
 
-use crate::codec::client::Publish;
-use crate::conn::{Conn, Kind};
+use crate::conn::{Conn, ConnKind};
+use crate::protocol::client::Publish;
 
-/// A message on its way to receivers.
+/// A message being delivered.
 #[derive(Clone, Copy)]
 pub(crate) struct Message<'a> {
     pub from: u32,
     pub from_cid: u64,
-    pub from_kind: Kind,
-    /// The number of the cluster of the leaf node that it came from; 0 is none.
+    pub from_kind: ConnKind,
+    /// Cluster ID of the originating leafnode; 0 if there is none.
     pub cluster: u32,
-    /// The only queue groups to serve, of a message that another server sent; without it all.
-    pub named: Option<&'a [u8]>,
+    /// Queue groups listed by the sending server. `None` delivers to all groups.
+    pub queue_filter: Option<&'a [u8]>,
     pub echo: bool,
-    /// It is, or may be, the output of a stream, and so must not be executed as a JetStream API request.
+    /// The message may be stream output, so it must not be executed as a JetStream API request.
     pub is_stream_output: bool,
     pub account: u32,
     pub subject: &'a [u8],
     pub reply: &'a [u8],
-    /// The reply subject with the way back to another cluster, where `reply` is without it.
-    pub way: &'a [u8],
-    /// What goes before the reply subject for servers of other clusters.
-    pub reply_start: &'a [u8],
+    /// The full `_GR_.` reply subject, if the prefix was stripped from `reply`.
+    pub gateway_reply: &'a [u8],
+    /// Prefix to add to the reply subject when forwarding to a gateway.
+    pub reply_prefix: &'a [u8],
     pub header_bytes: Option<usize>,
     pub sizes: &'a [u8],
     pub body: &'a [u8],
     /// `[reply ]sizes\r\nbody\r\n`
     pub tail: &'a [u8],
-    /// Where `tail` starts in the input buffer, when it may be borrowed from there.
+    /// Offset of `tail` in the input buffer, if it can be borrowed instead of copied.
     pub borrow_at: Option<usize>,
     pub now_ns: u64,
 }
 
 impl<'a> Message<'a> {
-    /// What a client publishes to `subject`, without the bytes that receivers get as they are.
+    /// Builds a message from a client publish, leaving `sizes` and `tail` empty.
     #[inline]
-    pub(crate) fn of(slot: u32, conn: &Conn, p: &Publish<'a>, subject: &'a [u8], now_ns: u64) -> Self {
+    pub(crate) fn from_publish(slot: u32, conn: &Conn, p: &Publish<'a>, subject: &'a [u8], now_ns: u64) -> Self {
         Self {
             from: slot,
             from_cid: conn.admission.cid,
             from_kind: conn.kind,
             cluster: 0,
-            named: None,
+            queue_filter: None,
             is_stream_output: false,
-            echo: conn.admission.wishes.echo,
+            echo: conn.admission.options.echo,
             account: conn.admission.account,
             subject,
             reply: p.reply,
-            way: &[],
-            reply_start: &[],
+            gateway_reply: &[],
+            reply_prefix: &[],
             header_bytes: p.header_bytes,
             sizes: &[],
             body: p.body,
@@ -59,21 +59,21 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// An empty message that a client could publish, to ask where it would go.
-    pub(crate) fn asked_about(from: u32, account: u32, subject: &'a [u8], from_kind: Kind) -> Self {
+    /// Builds an empty message for testing where a publish would be delivered.
+    pub(crate) fn probe(from: u32, account: u32, subject: &'a [u8], from_kind: ConnKind) -> Self {
         Self {
             from,
             from_cid: 0,
             from_kind,
             cluster: 0,
-            named: None,
+            queue_filter: None,
             is_stream_output: false,
             echo: true,
             account,
             subject,
             reply: &[],
-            way: &[],
-            reply_start: &[],
+            gateway_reply: &[],
+            reply_prefix: &[],
             header_bytes: None,
             sizes: &[],
             body: &[],
@@ -83,8 +83,8 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// It answers a request that crossed from another account.
-    pub(crate) fn is_answer(&self) -> bool {
+    /// Returns true for a response to a service import request.
+    pub(crate) fn is_service_reply(&self) -> bool {
         self.subject.starts_with(b"_R_.")
     }
 }
@@ -94,7 +94,7 @@ pub(crate) fn push_tail(out: &mut Vec<u8>, reply: &[u8], sizes: &[u8], body: &[u
         out.extend_from_slice(reply);
         out.push(b' ');
     }
-    // However the client separated the two sizes, receivers get one blank.
+    // Normalize the whitespace between the sizes to one space.
     let mut parts = sizes.split(|&b| b == b' ' || b == b'\t').filter(|part| !part.is_empty());
     if let Some(first) = parts.next() {
         out.extend_from_slice(first);
@@ -108,7 +108,8 @@ pub(crate) fn push_tail(out: &mut Vec<u8>, reply: &[u8], sizes: &[u8], body: &[u
     out.extend_from_slice(b"\r\n");
 }
 
-/// The message as a receiver without header support gets it. The size text of a message with empty header is kept.
+/// Queues the tail for a receiver without header support. If the header is empty, the original size string is
+/// preserved.
 pub(crate) fn push_without_header(conn: &mut Conn, message: &Message<'_>, reply: &[u8], header_bytes: usize) {
     let body = message.body.get(header_bytes..).unwrap_or(&[]);
     let size = if header_bytes == 0 {
@@ -122,7 +123,7 @@ pub(crate) fn push_without_header(conn: &mut Conn, message: &Message<'_>, reply:
     conn.out.push(&tail);
 }
 
-/// Whether a queue group is among those that a message names.
-pub(crate) fn names(queues: &[u8], queue: &[u8]) -> bool {
+/// Returns true if the whitespace-separated list `queues` contains `queue`.
+pub(crate) fn lists_queue(queues: &[u8], queue: &[u8]) -> bool {
     queues.split(|&b| b == b' ' || b == b'\t').any(|name| name == queue)
 }

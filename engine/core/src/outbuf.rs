@@ -1,45 +1,45 @@
-//! What a connection still has to be sent.
+//! The per-connection output buffer.
 //!
-//! Large payloads are not copied: within one read cycle they are *borrowed* as ranges of the input being processed. The
-//! drive flushes at the end of the cycle; whatever could not be written is then copied (`detach`), so a slow receiver
-//! never holds on to somebody's read buffer and `pending` is the memory really used.
+//! Within one read cycle, large payloads are borrowed as ranges of the input buffer instead of being copied. The I/O
+//! driver flushes at the end of the cycle, and `detach` copies anything unwritten. A slow subscriber therefore never
+//! pins a publisher's read buffer, and `pending` reflects real memory use.
 
 use std::collections::VecDeque;
 
-use crate::spares::{Outfit, Spares};
+use crate::buffer_pool::{BufferPool, PooledBuffer};
 
 /// Parts of at least this size are borrowed from the input instead of copied.
 pub const BORROW_MIN: usize = 1024;
 
-/// Blocks of a backlog: powers of two, and large ones only where much waits already.
+/// Backlog block sizes are powers of two that grow with the backlog.
 const BLOCK_MIN: usize = 4 << 10;
 pub(crate) const BLOCK_MAX: usize = 64 << 10;
 
-/// Ranges of the input, in the order in which they are written.
+/// Borrowed input ranges, in write order.
 pub(crate) type Ranges = Vec<Borrowed>;
 
 /// One range of the input.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Borrowed {
-    /// Own bytes that come before it, counted from the start of `bytes`.
+    /// Offset in `bytes` at which this range is inserted.
     after: usize,
     from: usize,
     len: usize,
 }
 
-/// Output that has been waiting for more than one cycle, in blocks of few sizes: they do not grow or move, and what one
-/// connection gives back fits the next.
+/// Output pending for more than one cycle. Blocks are never reallocated and come in a few sizes, so other connections
+/// can reuse them.
 #[derive(Debug, Default)]
 struct Backlog {
     blocks: VecDeque<Vec<u8>>,
-    /// Bytes of the first block that were written.
+    /// Bytes of the first block already written.
     head: usize,
-    held: usize,
+    allocated: usize,
 }
 
 impl Backlog {
-    /// Appends a part of `coming` bytes, which all will be appended.
-    fn append(&mut self, mut part: &[u8], coming: usize, spares: &mut Spares) {
+    /// Appends `part`. `total` is the expected backlog size and determines the block size.
+    fn append(&mut self, mut part: &[u8], total: usize, pool: &mut BufferPool) {
         while !part.is_empty() {
             match self.blocks.back_mut().filter(|block| block.len() < block.capacity()) {
                 Some(block) => {
@@ -49,28 +49,28 @@ impl Backlog {
                     part = later;
                 }
                 None => {
-                    let bytes = ((self.held.max(coming)) / 4).next_power_of_two().clamp(BLOCK_MIN, BLOCK_MAX);
-                    let block = spares.block(bytes);
-                    self.held += block.capacity();
+                    let bytes = ((self.allocated.max(total)) / 4).next_power_of_two().clamp(BLOCK_MIN, BLOCK_MAX);
+                    let block = pool.take_block(bytes);
+                    self.allocated += block.capacity();
                     self.blocks.push_back(block);
                 }
             }
         }
     }
 
-    fn wrote(&mut self, part: usize, spares: &mut Spares) {
+    fn consume(&mut self, part: usize, pool: &mut BufferPool) {
         self.head += part;
         while self.blocks.front().is_some_and(|block| block.len() <= self.head) {
             if let Some(done) = self.blocks.pop_front() {
                 self.head -= done.len();
-                self.held -= done.capacity();
-                spares.put_block(done);
+                self.allocated -= done.capacity();
+                pool.put_block(done);
             }
         }
     }
 }
 
-/// An outbound buffer: a backlog, then own bytes, with ranges of the current input between them.
+/// An output buffer: a backlog followed by owned bytes interleaved with borrowed input ranges.
 #[derive(Debug, Default)]
 pub struct OutBuf {
     backlog: Option<Box<Backlog>>,
@@ -79,24 +79,24 @@ pub struct OutBuf {
     head: usize,
     borrowed: Ranges,
     borrowed_bytes: usize,
-    /// The own bytes were left over once already.
-    waited: bool,
+    /// `bytes` holds data left over from an earlier flush.
+    carried_over: bool,
 }
 
 impl OutBuf {
-    /// Bytes not written yet.
+    /// Returns the number of unwritten bytes.
     #[inline]
     pub fn pending(&self) -> usize {
         self.backlog_bytes + self.bytes.len() - self.head + self.borrowed_bytes
     }
 
-    /// True when everything was written.
+    /// Returns true if no output is pending.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.pending() == 0
     }
 
-    /// True when parts of the current input are waiting to be written.
+    /// Returns true if pending output borrows from the current input.
     pub fn has_borrowed(&self) -> bool {
         !self.borrowed.is_empty()
     }
@@ -107,13 +107,13 @@ impl OutBuf {
         self.bytes.extend_from_slice(part);
     }
 
-    /// Appends `len` bytes of the current input from `from` on, without copying.
+    /// Appends `len` bytes at offset `from` of the current input without copying them.
     pub fn push_borrowed(&mut self, from: usize, len: usize) {
         self.borrowed.push(Borrowed { after: self.bytes.len(), from, len });
         self.borrowed_bytes += len;
     }
 
-    /// Calls `chunk` with what is to be written, in order, until it returns false. `input` is the input of this cycle.
+    /// Calls `chunk` with each pending slice in order until it returns false. `input` is the current input buffer.
     pub fn chunks<'a>(&'a self, input: &'a [u8], mut chunk: impl FnMut(&'a [u8]) -> bool) {
         if let Some(backlog) = &self.backlog {
             let mut head = backlog.head;
@@ -124,10 +124,10 @@ impl OutBuf {
                 head = 0;
             }
         }
-        self.own_chunks(input, chunk);
+        self.recent_chunks(input, chunk);
     }
 
-    fn own_chunks<'a>(&'a self, input: &'a [u8], mut chunk: impl FnMut(&'a [u8]) -> bool) {
+    fn recent_chunks<'a>(&'a self, input: &'a [u8], mut chunk: impl FnMut(&'a [u8]) -> bool) {
         let mut at = self.head;
         for b in &self.borrowed {
             if b.after > at {
@@ -145,18 +145,18 @@ impl OutBuf {
         }
     }
 
-    /// `written` bytes from the front have left. Memory that they took joins the spares.
-    pub fn wrote(&mut self, mut written: usize, spares: &mut Spares) {
+    /// Discards `written` bytes from the front and returns freed blocks to `pool`.
+    pub fn consume(&mut self, mut written: usize, pool: &mut BufferPool) {
         if let Some(backlog) = &mut self.backlog {
             let part = written.min(self.backlog_bytes);
             written -= part;
             self.backlog_bytes -= part;
-            backlog.wrote(part, spares);
+            backlog.consume(part, pool);
             if self.backlog_bytes == 0 {
                 self.backlog = None;
             }
         }
-        let mut gone = 0;
+        let mut consumed = 0;
         for b in &mut self.borrowed {
             let own = b.after - self.head;
             if written < own {
@@ -172,36 +172,36 @@ impl OutBuf {
             if b.len > 0 {
                 break;
             }
-            gone += 1;
+            consumed += 1;
         }
-        self.borrowed.drain(..gone);
+        self.borrowed.drain(..consumed);
         self.head = (self.head + written).min(self.bytes.len());
         if self.is_empty() {
             self.bytes.clear();
             self.borrowed.clear();
             self.head = 0;
-            self.waited = false;
+            self.carried_over = false;
         }
     }
 
-    /// Copies what is still borrowed, since the input goes away. What was left over before joins the backlog.
+    /// Copies borrowed data so that `input` can be reused. Data left over from an earlier flush moves to the backlog.
     ///
-    /// Costs what was added since the last call, however much has been waiting for longer.
-    pub fn detach(&mut self, input: &[u8], spares: &mut Spares) {
+    /// The cost depends on the recently added data, not on the size of the backlog.
+    pub fn detach(&mut self, input: &[u8], pool: &mut BufferPool) {
         if self.is_empty() {
             return;
         }
-        // What has to be copied anyway and is much goes to blocks at once: memory in odd sizes leaves gaps.
-        let much = self.has_borrowed() && self.pending() > BLOCK_MAX;
-        if self.waited || self.backlog.is_some() || much {
-            self.put_aside(input, spares);
+        // Copy large data straight into blocks; odd-sized allocations fragment the heap.
+        let is_large = self.has_borrowed() && self.pending() > BLOCK_MAX;
+        if self.carried_over || self.backlog.is_some() || is_large {
+            self.move_to_backlog(input, pool);
         } else {
-            self.own_borrowed(input);
-            self.waited = true;
+            self.copy_borrowed(input);
+            self.carried_over = true;
         }
     }
 
-    fn own_borrowed(&mut self, input: &[u8]) {
+    fn copy_borrowed(&mut self, input: &[u8]) {
         if let Some(first) = self.borrowed.first() {
             let start = first.after;
             let own = self.bytes.split_off(start);
@@ -218,41 +218,41 @@ impl OutBuf {
         }
     }
 
-    fn put_aside(&mut self, input: &[u8], spares: &mut Spares) {
+    fn move_to_backlog(&mut self, input: &[u8], pool: &mut BufferPool) {
         let mut backlog = self.backlog.take().unwrap_or_default();
-        let coming = self.pending();
-        self.own_chunks(input, |part| {
-            backlog.append(part, coming, spares);
+        let total = self.pending();
+        self.recent_chunks(input, |part| {
+            backlog.append(part, total, pool);
             true
         });
-        self.backlog_bytes = coming;
+        self.backlog_bytes = total;
         self.backlog = Some(backlog);
-        spares.put_outfit(self.undress());
+        pool.put_buffer(self.take_buffers());
     }
 
-    fn undress(&mut self) -> Outfit {
+    fn take_buffers(&mut self) -> PooledBuffer {
         self.head = 0;
         self.borrowed_bytes = 0;
-        self.waited = false;
-        Outfit { bytes: std::mem::take(&mut self.bytes), borrowed: std::mem::take(&mut self.borrowed) }
+        self.carried_over = false;
+        PooledBuffer { bytes: std::mem::take(&mut self.bytes), borrowed: std::mem::take(&mut self.borrowed) }
     }
 
-    /// Puts older output, which borrows nothing, before this. `input` is the input of this cycle.
-    pub fn put_before(&mut self, mut older: OutBuf, input: &[u8], spares: &mut Spares) {
+    /// Prepends `older`, which must not contain borrowed data. `input` is the current input buffer.
+    pub fn prepend(&mut self, mut older: OutBuf, input: &[u8], pool: &mut BufferPool) {
         if older.is_empty() {
-            if self.is_bare() {
-                self.wear(older.undress());
+            if self.is_unallocated() {
+                self.adopt_buffers(older.take_buffers());
             } else {
-                older.strip(spares);
+                older.release_if_empty(pool);
             }
             return;
         }
         if !self.is_empty() {
             let pending = older.pending() + self.pending();
-            older.put_aside(&[], spares);
+            older.move_to_backlog(&[], pool);
             if let Some(backlog) = &mut older.backlog {
                 self.chunks(input, |part| {
-                    backlog.append(part, pending, spares);
+                    backlog.append(part, pending, pool);
                     true
                 });
             }
@@ -261,35 +261,34 @@ impl OutBuf {
         *self = older;
     }
 
-    /// Memory that is taken: somewhat more than `pending`.
+    /// Returns the allocated memory, which is somewhat more than `pending`.
     #[inline]
-    pub fn held(&self) -> usize {
-        self.backlog.as_ref().map_or(0, |backlog| backlog.held) + self.bytes.capacity()
+    pub fn allocated_bytes(&self) -> usize {
+        self.backlog.as_ref().map_or(0, |backlog| backlog.allocated) + self.bytes.capacity()
     }
 
-    /// An empty buffer needs its memory no more.
-    pub(crate) fn strip(&mut self, spares: &mut Spares) {
-        if self.is_empty() && !self.is_bare() {
-            spares.put_outfit(self.undress());
+    /// Returns an empty buffer's allocations to `pool`.
+    pub(crate) fn release_if_empty(&mut self, pool: &mut BufferPool) {
+        if self.is_empty() && !self.is_unallocated() {
+            pool.put_buffer(self.take_buffers());
         }
     }
 
-    /// An unused buffer has memory to start with.
-    pub(crate) fn wear(&mut self, outfit: Outfit) {
-        if self.is_bare() {
-            self.bytes = outfit.bytes;
+    /// Adopts recycled allocations if this buffer has none.
+    pub(crate) fn adopt_buffers(&mut self, buffers: PooledBuffer) {
+        if self.is_unallocated() {
+            self.bytes = buffers.bytes;
             self.bytes.clear();
             self.head = 0;
             if self.borrowed.is_empty() {
-                self.borrowed = outfit.borrowed;
+                self.borrowed = buffers.borrowed;
                 self.borrowed.clear();
             }
         }
     }
 
-    /// True when appending would have to allocate from nothing.
     #[inline]
-    pub(crate) fn is_bare(&self) -> bool {
+    pub(crate) fn is_unallocated(&self) -> bool {
         self.bytes.capacity() == 0
     }
 }
@@ -308,98 +307,98 @@ mod tests {
         out
     }
 
-    fn first_place(buffer: &OutBuf) -> *const u8 {
-        let mut place = std::ptr::null();
+    fn first_chunk_ptr(buffer: &OutBuf) -> *const u8 {
+        let mut address = std::ptr::null();
         buffer.chunks(&[], |part| {
-            place = part.as_ptr();
+            address = part.as_ptr();
             false
         });
-        place
+        address
     }
 
     #[test]
-    fn what_has_been_waiting_stays_where_it_is() {
+    fn backlog_is_not_reallocated() {
         let input = [7; 4096];
-        let (mut buffer, mut spares) = (OutBuf::default(), Spares::default());
+        let (mut buffer, mut pool) = (OutBuf::default(), BufferPool::default());
         buffer.push(&[1; 1 << 20]);
-        buffer.detach(&input, &mut spares);
-        buffer.detach(&input, &mut spares);
-        let place = first_place(&buffer);
+        buffer.detach(&input, &mut pool);
+        buffer.detach(&input, &mut pool);
+        let address = first_chunk_ptr(&buffer);
         for _ in 0..100 {
             buffer.push_borrowed(0, input.len());
             buffer.push(b"\r\n");
-            buffer.detach(&input, &mut spares);
-            assert!(buffer.held() < buffer.pending() + BLOCK_MAX);
+            buffer.detach(&input, &mut pool);
+            assert!(buffer.allocated_bytes() < buffer.pending() + BLOCK_MAX);
         }
-        assert_eq!(first_place(&buffer), place);
+        assert_eq!(first_chunk_ptr(&buffer), address);
         assert_eq!(buffer.pending(), (1 << 20) + 100 * 4098);
     }
 
     #[test]
-    fn a_backlog_takes_little_more_than_it_is() {
-        let (mut buffer, mut spares) = (OutBuf::default(), Spares::default());
+    fn backlog_overhead_is_bounded() {
+        let (mut buffer, mut pool) = (OutBuf::default(), BufferPool::default());
         for _ in 0..2000 {
             buffer.push(&[1; 100]);
-            buffer.detach(&[], &mut spares);
-            let (held, pending) = (buffer.held(), buffer.pending());
-            assert!(held <= BLOCK_MIN + pending * 3 / 2, "{held} bytes held for {pending}");
+            buffer.detach(&[], &mut pool);
+            let (allocated, pending) = (buffer.allocated_bytes(), buffer.pending());
+            assert!(allocated <= BLOCK_MIN + pending * 3 / 2, "{allocated} bytes held for {pending}");
         }
     }
 
     #[test]
-    fn memory_of_written_bytes_comes_back() {
-        let (mut buffer, mut spares) = (OutBuf::default(), Spares::default());
+    fn written_blocks_return_to_pool() {
+        let (mut buffer, mut pool) = (OutBuf::default(), BufferPool::default());
         for _ in 0..20 {
             buffer.push(&[1; 100_000]);
-            buffer.detach(&[], &mut spares);
+            buffer.detach(&[], &mut pool);
         }
-        buffer.wrote(2_000_000 - 100, &mut spares);
+        buffer.consume(2_000_000 - 100, &mut pool);
         assert_eq!(buffer.pending(), 100);
-        assert!(buffer.held() <= BLOCK_MAX, "{} bytes held", buffer.held());
-        buffer.wrote(100, &mut spares);
-        assert_eq!((buffer.pending(), buffer.held()), (0, 0));
-        assert!(spares.block_bytes() > 0, "for the next");
-        (1..4).for_each(|second| spares.tick(second * 1_000_000_000));
-        assert_eq!(spares.block_bytes(), 0);
+        assert!(buffer.allocated_bytes() <= BLOCK_MAX, "{} bytes held", buffer.allocated_bytes());
+        buffer.consume(100, &mut pool);
+        assert_eq!((buffer.pending(), buffer.allocated_bytes()), (0, 0));
+        assert!(pool.block_bytes() > 0, "freed blocks must be pooled");
+        (1..4).for_each(|second| pool.tick(second * 1_000_000_000));
+        assert_eq!(pool.block_bytes(), 0);
     }
 
     proptest! {
         #[test]
-        fn what_is_older_goes_first(
+        fn prepend_preserves_order(
             older in prop::collection::vec((0usize..9000, any::<bool>()), 0..4),
             newer in prop::collection::vec((0usize..9000, any::<bool>()), 0..4),
             written in 0usize..20_000,
         ) {
             let input: Vec<u8> = (0..9000u32).map(|at| (at / 7) as u8).collect();
-            let mut spares = Spares::default();
+            let mut pool = BufferPool::default();
             let mut fill = |buffer: &mut OutBuf, parts: &[(usize, bool)], detached: bool| {
                 for &(len, borrow) in parts {
                     if borrow { buffer.push_borrowed(9000 - len, len) } else { buffer.push(&input[..len]) }
-                    if detached { buffer.detach(&input, &mut spares) }
+                    if detached { buffer.detach(&input, &mut pool) }
                 }
             };
             let (mut old, mut new) = (OutBuf::default(), OutBuf::default());
             fill(&mut old, &older, true);
             fill(&mut new, &newer, false);
             let written = written.min(old.pending());
-            old.wrote(written, &mut spares);
+            old.consume(written, &mut pool);
             let want = [all(&old, &input), all(&new, &input)].concat();
-            new.put_before(old, &input, &mut spares);
+            new.prepend(old, &input, &mut pool);
             prop_assert_eq!(new.pending(), want.len());
             prop_assert_eq!(all(&new, &input), want);
         }
 
         #[test]
-        fn any_mix_comes_out_in_order(
+        fn mixed_writes_preserve_order(
             cycles in prop::collection::vec((
                 prop::collection::vec((any::<bool>(), prop_oneof![0usize..20, 0usize..60_000]), 0..20),
                 prop::collection::vec(prop_oneof![0usize..30, 0usize..200_000], 0..20),
             ), 1..8),
         ) {
             let input: Vec<u8> = (0..120_000u32).map(|at| (at / 7) as u8).collect();
-            let (mut buffer, mut spares) = (OutBuf::default(), Spares::default());
+            let (mut buffer, mut pool) = (OutBuf::default(), BufferPool::default());
             let mut want = Vec::new();
-            let mut gone = 0;
+            let mut consumed = 0;
             for (parts, writes) in cycles {
                 for (borrow, len) in parts {
                     let part = &input[len..len * 2];
@@ -408,14 +407,14 @@ mod tests {
                 }
                 for write in writes {
                     let write = write.min(buffer.pending());
-                    prop_assert_eq!(all(&buffer, &input), &want[gone..]);
-                    buffer.wrote(write, &mut spares);
-                    gone += write;
-                    prop_assert_eq!(buffer.pending(), want.len() - gone);
+                    prop_assert_eq!(all(&buffer, &input), &want[consumed..]);
+                    buffer.consume(write, &mut pool);
+                    consumed += write;
+                    prop_assert_eq!(buffer.pending(), want.len() - consumed);
                 }
-                buffer.detach(&input, &mut spares);
+                buffer.detach(&input, &mut pool);
                 prop_assert!(!buffer.has_borrowed());
-                prop_assert_eq!(all(&buffer, &[]), &want[gone..]);
+                prop_assert_eq!(all(&buffer, &[]), &want[consumed..]);
             }
         }
     }

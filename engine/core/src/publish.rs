@@ -1,73 +1,74 @@
-//! A message: checked, mapped, matched, delivered (reference: wire protocol 8.1).
+//! The publish path: validation, mapping, matching and delivery.
 //!
-//! The common case costs a comparison of the subject with the connection's last one, then per receiver two copies:
-//! the ready-made frame start from the route, and the rest of the frame straight from the input.
+//! The common case costs one comparison with the connection's previous subject and two copies per receiver: the
+//! precomputed frame prefix and the tail from the input.
 
-use crate::codec::client::Publish;
-use crate::conn::Kind;
+use crate::conn::ConnKind;
+use crate::delivery::{Dispatcher, QueueChoice};
 use crate::engine::{Engine, YIELD_TOTAL_BYTES};
 use crate::errors;
 use crate::event::{Event, Violation};
-use crate::fib::Route;
-use crate::hops::passes;
+use crate::forwarding_rules::is_hop_allowed;
 use crate::mapping::Mapped;
-use crate::message::{names, push_tail, Message};
-use crate::msgtrace::trace_request;
+use crate::message::{lists_queue, push_tail, Message};
+use crate::message_trace::parse_trace_request;
 use crate::outbuf::BORROW_MIN;
-use crate::outlet::{Chosen, Outlet};
+use crate::protocol::client::Publish;
 use crate::reserved::CLUSTER_PREFIX;
 use crate::subject;
+use crate::sublist::MatchResult;
 
 impl Engine {
     pub(crate) fn publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        let wishes = conn.admission.wishes;
+        let options = conn.admission.options;
         let bytes = p.body.len() as u64;
-        let counted = u64::from(conn.kind != Kind::Link);
+        let counted = u64::from(conn.kind != ConnKind::Link);
         let bytes = bytes * counted;
         conn.traffic.in_msgs += 1;
         conn.traffic.in_bytes += bytes;
         self.totals.traffic.in_msgs += counted;
         self.totals.traffic.in_bytes += bytes;
-        let number = conn.admission.account;
-        let Some(account) = self.accounts.get_mut(number as usize) else { return };
+        let account_id = conn.admission.account;
+        let Some(account) = self.accounts.get_mut(account_id as usize) else { return };
         account.traffic.in_msgs += counted;
         account.traffic.in_bytes += bytes;
         if !p.reply.is_empty() && is_reserved_reply(p.reply) {
-            self.refuse_publish(slot, Violation::Reply, p.reply);
+            self.reject_publish(slot, Violation::Reply, p.reply);
             return;
         }
-        let request = p.header_bytes.and_then(|bytes| trace_request(p.body.get(..bytes).unwrap_or(&[])));
+        let request = p.header_bytes.and_then(|bytes| parse_trace_request(p.body.get(..bytes).unwrap_or(&[])));
         if let Some(request) = request {
             self.publish_traced(slot, p, request, buffer, now_ns);
             return;
         }
-        if conn.ways.is_some() {
-            if !self.publish_back(slot, p, buffer, now_ns) {
+        if conn.gateway_replies.is_some() {
+            if !self.publish_gateway_reply(slot, p, buffer, now_ns) {
                 self.map_and_publish(slot, p, buffer, now_ns);
             }
             return;
         }
-        let known = conn.last.stamp == account.routes.stamp() && conn.last.subject() == p.subject;
-        if known {
-            let route = conn.last.route;
-            if conn.last.nobody && p.reply.is_empty() && !wishes.verbose {
+        let is_cached =
+            conn.last_match.generation == account.match_cache.generation() && conn.last_match.subject() == p.subject;
+        if is_cached {
+            let matched = conn.last_match.match_id;
+            if conn.last_match.no_interest && p.reply.is_empty() && !options.verbose {
                 return;
             }
-            if wishes.verbose {
+            if options.verbose {
                 self.send(slot, b"+OK\r\n");
             }
-            self.deliver_to(slot, p, p.subject, route, buffer, now_ns);
+            self.deliver_to(slot, p, p.subject, matched, buffer, now_ns);
             return;
         }
         self.map_and_publish(slot, p, buffer, now_ns);
     }
 
-    /// Publishes under the subject that the account's mappings give.
+    /// Applies the account's mappings and publishes the message.
     pub(crate) fn map_and_publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get(slot) else { return };
         let Some(account) = self.accounts.get(conn.admission.account as usize) else { return };
-        let mappings = account.mappings.clone().filter(|mappings| mappings.concerns(p.subject));
+        let mappings = account.mappings.clone().filter(|mappings| mappings.matches(p.subject));
         match mappings {
             Some(mappings) => {
                 let mut mapped = Vec::new();
@@ -75,8 +76,9 @@ impl Engine {
                 let rng = &mut self.rng;
                 match mappings.apply(p.subject, roll, &mut |bound| rng.below(bound), &mut mapped) {
                     Mapped::Unchanged => self.publish_as(slot, p, p.subject, false, buffer, now_ns),
-                    Mapped::To => self.publish_as(slot, p, &mapped, false, buffer, now_ns),
-                    // Lost by intent; the reference goes on with an empty subject, which permissions and requesters see.
+                    Mapped::Rewritten => self.publish_as(slot, p, &mapped, false, buffer, now_ns),
+                    // Like nats-server, continue with an empty subject, which shows up in permission checks and
+                    // no-responders replies.
                     Mapped::Dropped => self.publish_as(slot, p, b"", false, buffer, now_ns),
                 }
             }
@@ -84,67 +86,67 @@ impl Engine {
         }
     }
 
-    /// Publishes under the subject that mappings gave: permissions, verbose and pedantic answers, delivery.
-    fn publish_as(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], lasting: bool, buffer: &[u8], now_ns: u64) {
-        if !self.may_publish(slot, subject, now_ns) {
+    /// Publishes on the mapped subject: checks permissions, sends verbose and pedantic replies, and delivers.
+    fn publish_as(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], cacheable: bool, buffer: &[u8], now_ns: u64) {
+        if !self.check_publish(slot, subject, now_ns) {
             return;
         }
         let Some(conn) = self.conns.get(slot) else { return };
-        let wishes = conn.admission.wishes;
-        let number = conn.admission.account;
-        let objection = wishes.pedantic && !subject::is_valid_literal(p.subject);
-        if objection {
+        let options = conn.admission.options;
+        let account_id = conn.admission.account;
+        let invalid = options.pedantic && !subject::is_valid_literal(p.subject);
+        if invalid {
             self.send_err(slot, errors::INVALID_PUBLISH_SUBJECT.as_bytes());
         }
-        if wishes.verbose {
+        if options.verbose {
             self.send(slot, b"+OK\r\n");
         }
         if !subject::has_no_empty_token(subject) {
-            self.no_responders(slot, p, subject, 0);
+            self.send_no_responders(slot, p, subject, 0);
             return;
         }
-        if subject.first() == Some(&b'_') && self.crossings.responses.is_reply(number, subject) {
-            self.publish_answer(slot, p, subject, now_ns);
+        if subject.first() == Some(&b'_') && self.imports.responses.is_reply(account_id, subject) {
+            self.publish_service_response(slot, p, subject, now_ns);
             return;
         }
-        let route = self.route_for(number, subject);
-        // Only a subject that needs no decision next time is remembered: unmapped, and permitted by standing rules.
-        if lasting && !objection {
-            self.remember(slot, number, subject, route);
+        let matched = self.match_subject(account_id, subject);
+        // The last-match fast path skips mappings and checks, so cache only unmapped, statically allowed subjects.
+        if cacheable && !invalid {
+            self.cache_last_match(slot, account_id, subject, matched);
         }
-        self.deliver_to(slot, p, subject, route, buffer, now_ns);
+        self.deliver_to(slot, p, subject, matched, buffer, now_ns);
     }
 
-    fn remember(&mut self, slot: u32, number: u32, subject: &[u8], route: u32) {
-        let routes = self.accounts.get(number as usize).map(|account| &account.routes);
-        let Some(routes) = routes.filter(|routes| !routes.is_passing(route)) else { return };
-        let nobody = routes.get(route).is_none_or(Route::is_empty);
-        let stamp = routes.stamp();
+    fn cache_last_match(&mut self, slot: u32, account_id: u32, subject: &[u8], matched: u32) {
+        let cache = self.accounts.get(account_id as usize).map(|account| &account.match_cache);
+        let Some(cache) = cache.filter(|cache| !cache.is_transient(matched)) else { return };
+        let no_interest = cache.get(matched).is_none_or(MatchResult::is_empty);
+        let generation = cache.generation();
         let Some(conn) = self.conns.get_mut(slot) else { return };
-        if conn.admission.permit.as_ref().is_none_or(|permit| permit.can_publish(subject)) {
-            conn.last.set_subject(subject);
-            conn.last.route = route;
-            conn.last.stamp = stamp;
-            conn.last.nobody = nobody;
+        if conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject)) {
+            conn.last_match.set_subject(subject);
+            conn.last_match.match_id = matched;
+            conn.last_match.generation = generation;
+            conn.last_match.no_interest = no_interest;
         }
     }
 
-    /// Publish permission and reserved subjects; tells the client when it may not.
-    pub(crate) fn may_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
+    /// Checks publish permissions and reserved subjects. On failure, sends `-ERR` and returns false.
+    pub(crate) fn check_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
-        let reserved = conn.kind != Kind::Link && is_reserved_subject(subject, conn.admission.system);
-        let permitted = conn.admission.permit.as_ref().is_none_or(|permit| permit.can_publish(subject));
+        let reserved = conn.kind != ConnKind::Link && is_reserved_subject(subject, conn.admission.system);
+        let permitted = conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject));
         if !reserved && permitted {
             return true;
         }
-        if !reserved && conn.replies.as_mut().is_some_and(|replies| replies.take(subject, now_ns as i64)) {
+        if !reserved && conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64)) {
             return true;
         }
-        self.refuse_publish(slot, Violation::Publish, subject);
+        self.reject_publish(slot, Violation::Publish, subject);
         false
     }
 
-    fn refuse_publish(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
+    fn reject_publish(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
         let mut text = Vec::new();
         match kind {
             Violation::Reply => errors::push_permissions_violation_for_reply(&mut text, subject),
@@ -168,7 +170,7 @@ impl Engine {
         slot: u32,
         p: &Publish<'_>,
         subject: &[u8],
-        route: u32,
+        matched: u32,
         buffer: &[u8],
         now_ns: u64,
     ) {
@@ -186,56 +188,56 @@ impl Engine {
             sizes: p.sizes,
             tail,
             borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
-            ..Message::of(slot, conn, p, subject, now_ns)
+            ..Message::from_publish(slot, conn, p, subject, now_ns)
         };
-        let (mut delivered, crosses) = self.deliver(&message, route);
-        if crosses {
-            delivered += self.cross(&message, route);
+        let (mut delivered, has_services) = self.deliver(&message, matched);
+        if has_services {
+            delivered += self.apply_service_imports(&message, matched);
         }
         if delivered == 0 {
-            self.no_responders(slot, p, subject, delivered);
+            self.send_no_responders(slot, p, subject, delivered);
         }
         scratch.clear();
         self.scratch = scratch;
     }
 
-    /// Publishes a message of a leafnode or a role, to which this server applies imports. Returns the number of receivers.
+    /// Delivers a message from a leafnode or role and applies imports to it. Returns the number of receivers.
     #[inline]
-    pub(crate) fn originate(&mut self, message: &Message<'_>, route: u32) -> u64 {
-        let (mut delivered, crosses) = self.deliver(message, route);
-        if crosses {
-            delivered += self.cross(message, route);
+    pub(crate) fn deliver_with_imports(&mut self, message: &Message<'_>, matched: u32) -> u64 {
+        let (mut delivered, has_services) = self.deliver(message, matched);
+        if has_services {
+            delivered += self.apply_service_imports(message, matched);
         }
-        if self.crossings.responses.is_reply(message.account, message.subject) {
-            delivered += self.answer(message);
+        if self.imports.responses.is_reply(message.account, message.subject) {
+            delivered += self.forward_service_response(message);
         }
         delivered
     }
 
-    /// How many got it, and whether service imports take it further.
-    pub(crate) fn deliver(&mut self, message: &Message<'_>, route: u32) -> (u64, bool) {
-        // A server without gateways may be told a way back by one that has them.
-        let routed = self.meets_ways() || message.from_kind.is_server();
+    /// Delivers a message. Returns the number of receivers and whether any service import matches.
+    pub(crate) fn deliver(&mut self, message: &Message<'_>, matched: u32) -> (u64, bool) {
+        // A server without gateways can still receive `_GR_.` reply subjects from one that has them.
+        let routed = self.expects_gateway_replies() || message.from_kind.is_server();
         if !routed || message.reply.is_empty() {
-            return self.deliver_along(message, message, route);
+            return self.fan_out(message, message, matched);
         }
-        let here = message.without_way();
-        let reply_start = self.way_back(message).to_vec();
-        let outward = Message { reply_start: &reply_start, ..*message };
-        self.deliver_along(here.as_ref().unwrap_or(&outward), &outward, route)
+        let local = message.strip_gateway_reply();
+        let reply_prefix = self.gateway_reply_prefix(message).to_vec();
+        let outbound = Message { reply_prefix: &reply_prefix, ..*message };
+        self.fan_out(local.as_ref().unwrap_or(&outbound), &outbound, matched)
     }
 
-    /// To those who are here, `here`; to other servers, `message`.
-    fn deliver_along(&mut self, here: &Message<'_>, message: &Message<'_>, route: u32) -> (u64, bool) {
+    /// Delivers `local` to local subscribers and `message` to other servers.
+    fn fan_out(&mut self, local: &Message<'_>, message: &Message<'_>, matched: u32) -> (u64, bool) {
         let Self {
             accounts,
             conns,
             subs,
-            touched,
-            doomed,
-            spent,
+            dirty,
+            pending_closes,
+            exhausted_subs,
             events,
-            spares,
+            buffer_pool,
             intake,
             jetstream,
             line,
@@ -247,87 +249,90 @@ impl Engine {
             ..
         } = self;
         let Some(account) = accounts.get_mut(message.account as usize) else { return (0, false) };
-        let Some(route) = account.routes.get(route).filter(|route| route.guard.admits(here)) else { return (0, false) };
-        let mut outlet = Outlet {
+        let Some(matched) = account.match_cache.get(matched).filter(|matched| matched.scope.admits(local)) else {
+            return (0, false);
+        };
+        let mut dispatcher = Dispatcher {
             conns,
             subs,
-            touched,
-            doomed,
-            spent,
+            dirty,
+            pending_closes,
+            exhausted_subs,
             events,
-            spares,
+            buffer_pool,
             intake,
             jetstream,
             line,
             settings,
             clusters: cluster_names,
             stall: self.stall,
-            throttled: route.throttled,
-            full: self.full,
-            fresh_bytes: self.fresh_bytes,
+            throttled: matched.throttled,
+            needs_flush: self.needs_flush,
+            unflushed_bytes: self.unflushed_bytes,
             tracing,
             out_msgs: 0,
             out_bytes: 0,
             routed_msgs: 0,
             routed_bytes: 0,
         };
-        if let Some(tracing) = outlet.tracing {
+        if let Some(tracing) = dispatcher.tracing {
             tracing.enter(message.account, message.subject);
         }
         let mut delivered = 0;
-        for target in &route.plain {
-            delivered += u64::from(outlet.deliver(here, route, target));
+        for target in &matched.plain {
+            delivered += u64::from(dispatcher.deliver(local, matched, target));
         }
-        let mut named = Vec::new();
-        for queue in &route.queues {
-            if message.named.is_some_and(|queues| !names(queues, &queue.name)) {
+        let mut remote_queues = Vec::new();
+        for queue in &matched.queues {
+            if message.queue_filter.is_some_and(|queues| !lists_queue(queues, &queue.name)) {
                 continue;
             }
-            match outlet.choose_and_deliver(here, route, queue, rng) {
-                Chosen::Here => delivered += 1,
-                Chosen::Peer(peer) => named.push((peer, &*queue.name)),
-                Chosen::Nobody => {}
+            match dispatcher.deliver_to_queue(local, matched, queue, rng) {
+                QueueChoice::Local => delivered += 1,
+                QueueChoice::Peer(peer) => remote_queues.push((peer, &*queue.name)),
+                QueueChoice::NoMember => {}
             }
         }
-        for (peer, at) in route.peers.iter().zip(0..) {
-            let wants = peer.plain || (peer.draining && message.from_kind != Kind::Client);
-            let plain = wants && passes(message.from_kind, peer.kind, message.is_answer());
-            if plain || named.iter().any(|(of, _)| *of == at) {
-                let queues = named.iter().filter(|(of, _)| *of == at).map(|(_, queue)| *queue);
-                delivered += u64::from(outlet.forward(message, route.peer_prefix(peer), peer, queues));
+        for (peer, at) in matched.peers.iter().zip(0..) {
+            let interested = peer.plain || (peer.draining && message.from_kind != ConnKind::Client);
+            let plain = interested && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
+            if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
+                let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
+                delivered += u64::from(dispatcher.forward(message, matched.peer_prefix(peer), peer, queues));
             }
         }
-        account.traffic.out_msgs += outlet.out_msgs;
-        account.traffic.out_bytes += outlet.out_bytes;
-        totals.traffic.out_msgs += outlet.out_msgs;
-        totals.traffic.out_bytes += outlet.out_bytes;
-        totals.routed.out_msgs += outlet.routed_msgs;
-        totals.routed.out_bytes += outlet.routed_bytes;
-        self.stall = outlet.stall;
-        self.fresh_bytes = outlet.fresh_bytes;
-        self.full = outlet.full || outlet.fresh_bytes > YIELD_TOTAL_BYTES;
-        let crosses = !route.services.is_empty();
-        if outlet.throttled {
+        account.traffic.out_msgs += dispatcher.out_msgs;
+        account.traffic.out_bytes += dispatcher.out_bytes;
+        totals.traffic.out_msgs += dispatcher.out_msgs;
+        totals.traffic.out_bytes += dispatcher.out_bytes;
+        totals.routed.out_msgs += dispatcher.routed_msgs;
+        totals.routed.out_bytes += dispatcher.routed_bytes;
+        self.stall = dispatcher.stall;
+        self.unflushed_bytes = dispatcher.unflushed_bytes;
+        self.needs_flush = dispatcher.needs_flush || dispatcher.unflushed_bytes > YIELD_TOTAL_BYTES;
+        let has_services = !matched.services.is_empty();
+        if dispatcher.throttled {
             self.throttle(message);
         }
-        (delivered, crosses)
+        (delivered, has_services)
     }
 
-    /// Answers a request that nobody heard, if its sender wants that and listens for the answer (reference: 1.11).
-    fn no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], delivered: u64) {
+    /// Sends a 503 for an undelivered request if the client enabled `no_responders` and subscribes to the reply
+    /// subject.
+    fn send_no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], delivered: u64) {
         let Some(conn) = self.conns.get(slot) else { return };
-        if delivered > 0 || p.reply.is_empty() || !conn.admission.wishes.no_responders {
+        if delivered > 0 || p.reply.is_empty() || !conn.admission.options.no_responders {
             return;
         }
         let Some(account) = self.accounts.get(conn.admission.account as usize) else { return };
-        let mut listener = None;
-        account.interest.matching(p.reply, |found| {
-            listener = listener.or_else(|| {
+        let mut reply_sub = None;
+        account.sublist.for_each_match(p.reply, |found| {
+            reply_sub = reply_sub.or_else(|| {
                 found.iter().copied().find(|&n| self.subs.get(n).is_some_and(|s| s.conn == slot && s.queue.is_none()))
             });
         });
-        // It does not count as a delivery: an armed UNSUB still waits for a real one.
-        let Some(sub) = listener.and_then(|number| self.subs.get_mut(number)) else { return };
+        // The 503 does not count towards the auto-unsubscribe limit.
+        let Some(sub) = reply_sub.and_then(|sub_id| self.subs.get_mut(sub_id)) else { return };
         let header_len = 32 + subject.len();
         let mut line = Vec::with_capacity(p.reply.len() + sub.sid.len() + header_len + 24);
         line.extend_from_slice(b"HMSG ");
@@ -341,7 +346,7 @@ impl Engine {
         self.send(slot, &line);
     }
 
-    /// The control plane publishes a message. `header_bytes` of `body` are a header block.
+    /// Publishes a message from the control plane. The first `header_bytes` of `body` are the header block.
     pub fn publish_internal(
         &mut self,
         account: u32,
@@ -362,21 +367,21 @@ impl Engine {
         if account as usize >= self.accounts.len() || !subject::has_no_empty_token(subject) {
             return 0;
         }
-        let route = self.route_for(account, subject);
+        let matched = self.match_subject(account, subject);
         let message = Message {
             from,
             from_cid: 0,
-            from_kind: Kind::Internal,
+            from_kind: ConnKind::Internal,
             cluster: 0,
-            named: None,
+            queue_filter: None,
             // Like a stream, the control plane publishes to subjects that clients choose.
             is_stream_output: true,
             echo: false,
             account,
             subject,
             reply,
-            way: &[],
-            reply_start: &[],
+            gateway_reply: &[],
+            reply_prefix: &[],
             header_bytes: (header_bytes > 0).then_some(header_bytes),
             sizes: sizes.as_bytes(),
             body,
@@ -384,16 +389,16 @@ impl Engine {
             borrow_at: None,
             now_ns,
         };
-        let (mut delivered, _) = self.deliver(&message, route);
-        if self.crossings.responses.is_reply(account, subject) {
-            delivered += self.answer(&message);
+        let (mut delivered, _) = self.deliver(&message, matched);
+        if self.imports.responses.is_reply(account, subject) {
+            delivered += self.forward_service_response(&message);
         }
-        self.settle();
+        self.run_deferred();
         delivered
     }
 }
 
-/// Subjects that only servers may publish to (reference: 1.8).
+/// Returns true for subjects that clients may not publish to.
 pub(crate) fn is_reserved_subject(subject: &[u8], system: bool) -> bool {
     match subject.first() {
         Some(b'_') => subject.len() > 5 && subject.starts_with(b"_GR_."),
@@ -402,7 +407,7 @@ pub(crate) fn is_reserved_subject(subject: &[u8], system: bool) -> bool {
     }
 }
 
-/// Reply subjects that only servers may use (reference: 1.8).
+/// Returns true for reply subjects that clients may not use.
 fn is_reserved_reply(reply: &[u8]) -> bool {
     match reply.first() {
         Some(b'_') => reply.starts_with(b"_R_.") || reply.starts_with(b"_GR_."),

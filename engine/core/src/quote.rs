@@ -1,7 +1,7 @@
-//! Text in double quotes the way peers and log readers know it: Go's `%q`.
+//! String quoting compatible with Go's `%q`.
 //!
-//! Subjects and queue names reach `-ERR` lines and log lines in this form, so hostile bytes cannot break a line.
-//! The control plane has the same rule in `services/shared/wire/quote.py`; both are held to the same examples.
+//! Subjects and queue names are quoted in `-ERR` and log lines so that untrusted bytes cannot inject line breaks. The
+//! control plane has an equivalent implementation, tested with the same examples.
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
@@ -16,7 +16,7 @@ pub fn push_quoted(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
-/// The same as a text of its own, for messages that are not on the fast path.
+/// Like `push_quoted`, but allocates a `String`. Not for the hot path.
 pub fn quoted(text: &[u8]) -> String {
     let mut out = Vec::new();
     push_quoted(&mut out, text);
@@ -69,7 +69,8 @@ fn push_char(out: &mut Vec<u8>, c: char) {
     }
 }
 
-/// The standard library's idea of printable. A letter goes first because combining marks count only at a start.
+/// Uses the standard library's definition of printable. A letter is prepended because `escape_debug` escapes a leading
+/// combining mark.
 fn is_printable(c: char) -> bool {
     c.is_ascii() || {
         let text = String::from_iter(['a', c]);
@@ -93,7 +94,7 @@ mod tests {
     use super::quoted;
 
     #[test]
-    fn quoting_is_that_of_the_reference() {
+    fn quoting_matches_go() {
         assert_eq!(quoted(b"a.b"), r#""a.b""#);
         assert_eq!(quoted("x.é\"\\\u{a0}\u{301}\u{200b}\x01".as_bytes()), "\"x.é\\\"\\\\\\u00a0\u{301}\\u200b\\x01\"");
         assert_eq!(quoted(b"x.\xff\xc3"), r#""x.\xff\xc3""#);

@@ -1,10 +1,10 @@
 //! Subjects and queue groups that the router treats specially: internal traffic and the JetStream API.
 
-use crate::conn::Kind;
+use crate::conn::ConnKind;
 use crate::message::Message;
 
 /// Prefix of internal traffic in the system account. It stays within the cluster and ignores cluster permissions. The
-/// subjects themselves are defined in `services/shared/wire/internal_subjects.py`.
+/// control plane defines the individual subjects.
 pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
 /// Internal traffic that stays within the node.
 pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
@@ -15,9 +15,9 @@ const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 const FLOW_CONTROL_PREFIX: &[u8] = b"$JS.FC.";
 const SNAPSHOT_ACK_PREFIX: &[u8] = b"$JS.SNAPSHOT.ACK.";
 
-/// Which messages may be published on a subject.
+/// Restricts the messages that may be published on a subject.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Guard {
+pub enum SubjectScope {
     /// Any message.
     #[default]
     Open,
@@ -29,10 +29,10 @@ pub enum Guard {
     Node,
 }
 
-impl Guard {
-    /// The guard of a subject; `system` says whether it is in the system account.
+impl SubjectScope {
+    /// Returns the scope of a subject. `system` is true in the system account.
     #[inline]
-    pub(crate) fn of(system: bool, subject: &[u8]) -> Self {
+    pub(crate) fn classify(system: bool, subject: &[u8]) -> Self {
         match subject.first() {
             Some(b'$') if system && subject.starts_with(NODE_PREFIX) => Self::Node,
             Some(b'$') if system && subject.starts_with(CLUSTER_PREFIX) => Self::Cluster,
@@ -48,8 +48,8 @@ impl Guard {
 
     /// Whether a connection of this kind may send and receive on the subject.
     #[inline]
-    pub(crate) fn includes(self, kind: Kind) -> bool {
-        !self.is_internal() || kind.is_in_node() || (self == Self::Cluster && kind == Kind::Route)
+    pub(crate) fn includes(self, kind: ConnKind) -> bool {
+        !self.is_internal() || kind.is_in_node() || (self == Self::Cluster && kind == ConnKind::Route)
     }
 
     #[inline]
@@ -75,13 +75,14 @@ pub(crate) fn is_api(subject: &[u8]) -> bool {
     }
 }
 
-/// Whether a subscription is JetStream's own (API, acks, flow control) and not that of a client that watches them all.
+/// Returns true for JetStream's own API, ack and flow control subscriptions, as opposed to a client's catch-all
+/// wildcard.
 pub(crate) fn is_jetstream_subscription(subject: &[u8]) -> bool {
     let names_a_stream = |prefix| subject.strip_prefix(prefix).is_some_and(|rest: &[u8]| rest != b">");
     is_api(subject) || names_a_stream(ACK_PREFIX) || names_a_stream(FLOW_CONTROL_PREFIX)
 }
 
-/// The reply subject marks a consumer delivery. Clients are not allowed to use it.
+/// Returns true if the reply subject marks a consumer delivery. Clients may not use such reply subjects.
 #[inline]
 pub(crate) fn is_delivery(reply: &[u8]) -> bool {
     reply.starts_with(ACK_PREFIX)
@@ -115,8 +116,8 @@ mod tests {
 
     #[test]
     fn internal_subjects_are_ordinary_outside_the_system_account() {
-        assert_eq!(Guard::of(false, b"$NF.HELLO"), Guard::Open);
-        assert_eq!(Guard::of(true, b"$NF.HELLO"), Guard::Cluster);
-        assert_eq!(Guard::of(true, b"$NF.NODE.STATS"), Guard::Node);
+        assert_eq!(SubjectScope::classify(false, b"$NF.HELLO"), SubjectScope::Open);
+        assert_eq!(SubjectScope::classify(true, b"$NF.HELLO"), SubjectScope::Cluster);
+        assert_eq!(SubjectScope::classify(true, b"$NF.NODE.STATS"), SubjectScope::Node);
     }
 }

@@ -1,4 +1,4 @@
-//! A table of values with stable small indexes; freed places are used again.
+//! A slab allocator with small, stable indexes. Freed slots are reused.
 
 /// Values addressed by `u32`. An index is valid until its value is removed.
 #[derive(Debug)]
@@ -18,8 +18,8 @@ impl<T> Slab<T> {
     pub fn insert(&mut self, value: T) -> u32 {
         match self.free.pop() {
             Some(at) => {
-                if let Some(place) = self.entries.get_mut(at as usize) {
-                    *place = Some(value);
+                if let Some(entry) = self.entries.get_mut(at as usize) {
+                    *entry = Some(value);
                 }
                 at
             }
@@ -30,38 +30,38 @@ impl<T> Slab<T> {
         }
     }
 
-    /// The value at `at`, if there is one.
+    /// Returns the value at `at`, if any.
     #[inline]
     pub fn get(&self, at: u32) -> Option<&T> {
         self.entries.get(at as usize).and_then(Option::as_ref)
     }
 
-    /// The value at `at`, to change.
+    /// Returns a mutable reference to the value at `at`, if any.
     #[inline]
     pub fn get_mut(&mut self, at: u32) -> Option<&mut T> {
         self.entries.get_mut(at as usize).and_then(Option::as_mut)
     }
 
-    /// Takes the value out; its index may be handed out again.
+    /// Removes and returns a value. Its index may be reused.
     pub fn remove(&mut self, at: u32) -> Option<T> {
-        let taken = self.entries.get_mut(at as usize).and_then(Option::take);
-        if taken.is_some() {
+        let removed = self.entries.get_mut(at as usize).and_then(Option::take);
+        if removed.is_some() {
             self.free.push(at);
         }
-        taken
+        removed
     }
 
-    /// How many values there are.
+    /// Returns the number of values.
     pub fn len(&self) -> usize {
         self.entries.len() - self.free.len()
     }
 
-    /// True when there are none.
+    /// Returns true if the slab is empty.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// All values with their indexes, in index order.
+    /// Iterates over indexes and values in index order.
     pub fn iter(&self) -> impl Iterator<Item = (u32, &T)> {
         self.entries.iter().enumerate().filter_map(|(at, entry)| entry.as_ref().map(|value| (at as u32, value)))
     }

@@ -1,9 +1,8 @@
-//! Subjects: tokens separated by dots, and what the wildcards mean (reference: wire protocol 1.8).
+//! Subject validation and wildcard matching.
 //!
-//! Everything here is a pure function over bytes. A subject is not text: any byte but space, tab, LF, CR and FF may
-//! appear in a token.
+//! Subjects are byte strings and need not be UTF-8. A token may contain any byte except space, tab, LF, CR and FF.
 
-/// Longest subject, in tokens, that matching walks. Longer ones are refused where they enter.
+/// Maximum number of tokens in a subject filter. Longer filters are rejected on input.
 pub const TOKENS_MAX: usize = 8192;
 
 /// Whether `b` may not appear in a subject at all.
@@ -18,8 +17,8 @@ pub fn tokens(subject: &[u8]) -> impl Iterator<Item = &[u8]> {
     subject.split(|&b| b == b'.')
 }
 
-/// True when no token is empty and no byte is forbidden; wildcards are allowed anywhere as tokens,
-/// but `>` only as the last one.
+/// Returns true if there are no empty tokens or forbidden bytes. Wildcards are allowed, with `>` only as the last
+/// token.
 pub fn is_valid(subject: &[u8]) -> bool {
     if subject.is_empty() {
         return false;
@@ -34,12 +33,12 @@ pub fn is_valid(subject: &[u8]) -> bool {
     true
 }
 
-/// True for a valid subject without wildcard tokens: one that may be published to.
+/// Returns true for a valid publish subject, which has no wildcards.
 pub fn is_valid_literal(subject: &[u8]) -> bool {
     is_valid(subject) && !has_wildcard(subject)
 }
 
-/// True when the tokens are fit for matching as they stand: none is empty. Wildcard tokens count as literals.
+/// Returns true if no token is empty. This is all that matching requires of a published subject.
 #[inline]
 pub fn has_no_empty_token(subject: &[u8]) -> bool {
     let mut previous_dot = true;
@@ -53,7 +52,7 @@ pub fn has_no_empty_token(subject: &[u8]) -> bool {
     !previous_dot
 }
 
-/// True when some whole token is `*` or `>`.
+/// Returns true if any token is `*` or `>`.
 pub fn has_wildcard(subject: &[u8]) -> bool {
     if memchr::memchr2(b'*', b'>', subject).is_none() {
         return false;
@@ -61,9 +60,9 @@ pub fn has_wildcard(subject: &[u8]) -> bool {
     tokens(subject).any(|t| t == b"*" || t == b">")
 }
 
-/// Does the published `subject` (taken literally) match `pattern`?
-pub fn matches(pattern: &[u8], subject: &[u8]) -> bool {
-    let mut want = tokens(pattern);
+/// Returns true if `subject` matches `filter`. Wildcards in `subject` are treated as literals.
+pub fn matches(filter: &[u8], subject: &[u8]) -> bool {
+    let mut want = tokens(filter);
     let mut have = tokens(subject);
     loop {
         match (want.next(), have.next()) {
@@ -76,10 +75,10 @@ pub fn matches(pattern: &[u8], subject: &[u8]) -> bool {
     }
 }
 
-/// Does `pattern` match everything that `other` does, when wildcards in `other` keep their meaning? Unlike in
-/// [`matches`], `*` does not stand for a `>` of `other`, nor for an empty token.
-pub fn covers(pattern: &[u8], other: &[u8]) -> bool {
-    let mut want = tokens(pattern);
+/// Returns true if `filter` matches every subject that `other` matches. Unlike in [`matches`], `*` matches neither `>`
+/// nor an empty token.
+pub fn covers(filter: &[u8], other: &[u8]) -> bool {
+    let mut want = tokens(filter);
     let mut have = tokens(other);
     loop {
         match (want.next(), have.next()) {
@@ -92,7 +91,7 @@ pub fn covers(pattern: &[u8], other: &[u8]) -> bool {
     }
 }
 
-/// Could some literal subject match both `a` and `b`?
+/// Returns true if some literal subject matches both `a` and `b`.
 pub fn overlap(a: &[u8], b: &[u8]) -> bool {
     let mut left = tokens(a);
     let mut right = tokens(b);
@@ -107,7 +106,7 @@ pub fn overlap(a: &[u8], b: &[u8]) -> bool {
     }
 }
 
-/// The pattern that matches what both `a` and `b` match, if anything does.
+/// Returns the filter for the subjects that match both `a` and `b`, if there are any.
 pub fn intersection(a: &[u8], b: &[u8]) -> Option<Vec<u8>> {
     let mut left = tokens(a);
     let mut right = tokens(b);
@@ -137,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_have_a_pattern_in_common_or_nothing() {
+    fn intersection_agrees_with_overlap() {
         for (a, b, want) in [
             ("a.b", "a.b", Some("a.b")),
             ("a.*", "*.b", Some("a.b")),
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn validity_follows_the_reference() {
+    fn validation_matches_nats_server() {
         for good in ["a", "a.b", "foo*", "a>b", "*", ">", "a.*.c", "a.>", "\u{00e9}.x"] {
             assert!(is_valid(good.as_bytes()), "{good}");
         }

@@ -1,50 +1,50 @@
-//! Values filed under subjects with wildcards, for lists that are compiled once and asked per message: literal subjects
-//! in a hash table, the others in a token trie.
+//! A subject-keyed table for lists that are built once and queried per message. Literals are stored in a hash map and
+//! wildcard filters in a token trie.
 //!
-//! A look-up visits what matches, the most specific first: the literal subject, then, token by token from the left, a
-//! literal before `*` before `>`. Subjects asked about are taken literally; one with an empty token matches nothing.
+//! A lookup visits the most specific match first: the literal subject, then, from left to right, literal tokens before
+//! `*` before `>`. Wildcards in the queried subject are literals, and a subject with an empty token matches nothing.
 //!
-//! Deliberately absent: removal. Interest changes all the time and has its own structure.
+//! Removal is not supported; subscriptions use `sublist` instead.
 
 use std::collections::HashMap;
 
 use crate::subject::{self, TOKENS_MAX};
 
-/// Keys come from a configuration, not from the network, so that no secret seed is needed.
-type Keyed<V> = HashMap<Box<[u8]>, V, foldhash::fast::FixedState>;
+/// Keys come from the configuration rather than the network, so no secret seed is needed.
+type FixedMap<V> = HashMap<Box<[u8]>, V, foldhash::fast::FixedState>;
 
-/// One token position of the subjects with wildcards.
+/// A node of the wildcard trie.
 #[derive(Debug)]
 struct Node<V> {
-    literal: Keyed<Node<V>>,
+    literal: FixedMap<Node<V>>,
     star: Option<Box<Node<V>>>,
-    /// Of the subject that ends here with `>`.
+    /// Value of the filter that ends at this node followed by `>`.
     full: Option<V>,
-    /// Of the subject that ends here.
-    here: Option<V>,
+    /// Value of the filter that ends at this node.
+    exact: Option<V>,
 }
 
 impl<V> Default for Node<V> {
     fn default() -> Self {
-        Self { literal: Keyed::default(), star: None, full: None, here: None }
+        Self { literal: FixedMap::default(), star: None, full: None, exact: None }
     }
 }
 
 impl<V> Node<V> {
-    /// The place of the value of a valid `pattern`.
-    fn place(&mut self, pattern: &[u8]) -> &mut Option<V> {
+    /// Returns the value slot of a valid `filter`, creating nodes as needed.
+    fn slot_mut(&mut self, filter: &[u8]) -> &mut Option<V> {
         let mut node = self;
-        for token in subject::tokens(pattern) {
+        for token in subject::tokens(filter) {
             node = match token {
                 b">" => return &mut node.full,
                 b"*" => node.star.get_or_insert_default(),
                 _ => node.literal.entry(token.into()).or_default(),
             };
         }
-        &mut node.here
+        &mut node.exact
     }
 
-    /// Recurses at most [`TOKENS_MAX`] deep, since patterns are no longer than that.
+    /// The recursion depth is bounded by [`TOKENS_MAX`], the maximum filter length.
     fn visit<'a>(&'a self, rest: &[u8], visit: &mut impl FnMut(&'a V) -> bool) -> bool {
         let (token, tail) = match memchr::memchr(b'.', rest) {
             Some(dot) => rest.split_at(dot),
@@ -53,7 +53,7 @@ impl<V> Node<V> {
         for child in [self.literal.get(token), self.star.as_deref()].into_iter().flatten() {
             let done = match tail.split_first() {
                 Some((_, tail)) => child.visit(tail, visit),
-                None => child.here.as_ref().is_some_and(&mut *visit),
+                None => child.exact.as_ref().is_some_and(&mut *visit),
             };
             if done {
                 return true;
@@ -63,118 +63,117 @@ impl<V> Node<V> {
     }
 }
 
-/// Values by subject; see the module's description.
+/// Values keyed by subject filter.
 #[derive(Debug)]
 pub(crate) struct SubjectTable<V> {
-    literal: Keyed<V>,
-    wild: Node<V>,
-    wild_len: usize,
+    literal: FixedMap<V>,
+    wildcards: Node<V>,
+    wildcard_len: usize,
 }
 
 impl<V> Default for SubjectTable<V> {
     fn default() -> Self {
-        Self { literal: Keyed::default(), wild: Node::default(), wild_len: 0 }
+        Self { literal: FixedMap::default(), wildcards: Node::default(), wildcard_len: 0 }
     }
 }
 
 impl<V> SubjectTable<V> {
-    /// The value of exactly this subject, made when missing; None when it is not valid or has more than [`TOKENS_MAX`]
-    /// tokens.
-    pub fn entry(&mut self, pattern: &[u8], make: impl FnOnce() -> V) -> Option<&mut V> {
-        if !subject::is_valid(pattern) || subject::tokens(pattern).nth(TOKENS_MAX).is_some() {
+    /// Returns the value for `filter`, inserting it if absent. Returns `None` if the filter is invalid or exceeds
+    /// [`TOKENS_MAX`] tokens.
+    pub fn entry(&mut self, filter: &[u8], make: impl FnOnce() -> V) -> Option<&mut V> {
+        if !subject::is_valid(filter) || subject::tokens(filter).nth(TOKENS_MAX).is_some() {
             return None;
         }
-        if !subject::has_wildcard(pattern) {
-            return Some(self.literal.entry(pattern.into()).or_insert_with(make));
+        if !subject::has_wildcard(filter) {
+            return Some(self.literal.entry(filter.into()).or_insert_with(make));
         }
-        let place = self.wild.place(pattern);
-        self.wild_len += usize::from(place.is_none());
-        Some(place.get_or_insert_with(make))
+        let slot = self.wildcards.slot_mut(filter);
+        self.wildcard_len += usize::from(slot.is_none());
+        Some(slot.get_or_insert_with(make))
     }
 
-    /// How many subjects have a value.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
-        self.literal.len() + self.wild_len
+        self.literal.len() + self.wildcard_len
     }
 
-    /// Calls `visit` for each value whose subject matches, the most specific first, until it returns true; returns
-    /// whether it did.
+    /// Calls `visit` for each matching value, most specific first. Stops and returns true as soon as `visit` does.
     #[inline]
     pub fn visit<'a>(&'a self, subject: &[u8], mut visit: impl FnMut(&'a V) -> bool) -> bool {
         if !self.literal.is_empty() && self.literal.get(subject).is_some_and(&mut visit) {
             return true;
         }
-        self.wild_len > 0 && subject::has_no_empty_token(subject) && self.wild.visit(subject, &mut visit)
+        self.wildcard_len > 0 && subject::has_no_empty_token(subject) && self.wildcards.visit(subject, &mut visit)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::vectors::{rows, truth};
+    use crate::test_vectors::{parse_bool, parse_rows};
 
     #[test]
-    fn subjects_relate_as_recorded() {
-        for row in rows(include_str!("../../../spec/subjects/subjects.txt"), 4) {
-            let [question, one, other, want] = row[..] else { unreachable!() };
+    fn subject_operations_match_vectors() {
+        for row in parse_rows(include_str!("../../../spec/subjects/subjects.txt"), 4) {
+            let [operation, one, other, want] = row[..] else { unreachable!() };
             let (one, other) = (one.as_bytes(), other.as_bytes());
-            let have = match question {
+            let have = match operation {
                 "valid" => subject::is_valid(one),
                 "literal" => subject::is_valid_literal(one),
                 "matches" => subject::matches(one, other),
                 "covers" => subject::covers(one, other),
                 "overlap" => subject::overlap(one, other),
-                unknown => panic!("no question {unknown}"),
+                unknown => panic!("unknown operation {unknown}"),
             };
-            assert_eq!(have, truth(want), "{row:?}");
-            if question == "matches" && subject::is_valid(one) {
+            assert_eq!(have, parse_bool(want), "{row:?}");
+            if operation == "matches" && subject::is_valid(one) {
                 let mut table = SubjectTable::default();
                 table.entry(one, || ()).unwrap();
-                assert_eq!(table.visit(other, |()| true), truth(want), "{row:?}");
+                assert_eq!(table.visit(other, |()| true), parse_bool(want), "{row:?}");
             }
         }
     }
 
-    fn visited(patterns: &[&str], subject: &str) -> Vec<String> {
+    fn visited(filters: &[&str], subject: &str) -> Vec<String> {
         let mut table = SubjectTable::default();
-        for pattern in patterns {
-            table.entry(pattern.as_bytes(), || (*pattern).to_string()).unwrap();
+        for filter in filters {
+            table.entry(filter.as_bytes(), || (*filter).to_string()).unwrap();
         }
-        assert_eq!(table.len(), patterns.len());
+        assert_eq!(table.len(), filters.len());
         let mut seen = Vec::new();
-        table.visit(subject.as_bytes(), |pattern| {
-            seen.push(pattern.clone());
+        table.visit(subject.as_bytes(), |filter| {
+            seen.push(filter.clone());
             false
         });
         seen
     }
 
     #[test]
-    fn the_most_specific_is_visited_first() {
-        let patterns = [">", "a.>", "a.*", "*.*", "*.b", "a.b", "*.>", "a.b.c", "a.*.c"];
-        assert_eq!(visited(&patterns, "a.b"), ["a.b", "a.*", "a.>", "*.b", "*.*", "*.>", ">"]);
-        assert_eq!(visited(&patterns, "a.b.c"), ["a.b.c", "a.*.c", "a.>", "*.>", ">"]);
-        assert_eq!(visited(&patterns, "a"), [">"]);
-        assert!(visited(&patterns, "a..b").is_empty() && visited(&patterns, "").is_empty());
+    fn most_specific_match_is_visited_first() {
+        let filters = [">", "a.>", "a.*", "*.*", "*.b", "a.b", "*.>", "a.b.c", "a.*.c"];
+        assert_eq!(visited(&filters, "a.b"), ["a.b", "a.*", "a.>", "*.b", "*.*", "*.>", ">"]);
+        assert_eq!(visited(&filters, "a.b.c"), ["a.b.c", "a.*.c", "a.>", "*.>", ">"]);
+        assert_eq!(visited(&filters, "a"), [">"]);
+        assert!(visited(&filters, "a..b").is_empty() && visited(&filters, "").is_empty());
     }
 
     #[test]
-    fn a_visit_ends_when_told() {
+    fn visit_stops_early() {
         let mut table = SubjectTable::default();
-        for pattern in ["a", "*", ">"] {
-            table.entry(pattern.as_bytes(), || pattern).unwrap();
+        for filter in ["a", "*", ">"] {
+            table.entry(filter.as_bytes(), || filter).unwrap();
         }
         let mut first = None;
-        assert!(table.visit(b"a", |pattern| first.replace(*pattern).is_none()));
+        assert!(table.visit(b"a", |filter| first.replace(*filter).is_none()));
         assert_eq!(first, Some("a"));
     }
 
     #[test]
-    fn invalid_and_overlong_subjects_are_refused() {
+    fn invalid_and_overlong_subjects_are_rejected() {
         let mut table = SubjectTable::default();
         let long = vec!["*"; TOKENS_MAX + 1].join(".");
-        for pattern in ["", "a..b", "a.>.b", "a b", &long] {
-            assert!(table.entry(pattern.as_bytes(), || ()).is_none());
+        for filter in ["", "a..b", "a.>.b", "a b", &long] {
+            assert!(table.entry(filter.as_bytes(), || ()).is_none());
         }
         let longest = vec!["*"; TOKENS_MAX].join(".");
         assert!(table.entry(longest.as_bytes(), || ()).is_some() && table.visit(longest.as_bytes(), |()| true));

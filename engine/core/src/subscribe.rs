@@ -1,4 +1,4 @@
-//! SUB and UNSUB (reference: wire protocol 1.9, 1.17).
+//! SUB and UNSUB handling.
 
 use crate::conn::Sub;
 use crate::engine::Engine;
@@ -7,24 +7,25 @@ use crate::event::{Event, Violation};
 use crate::reserved::THROTTLE_QUEUE;
 use crate::subject;
 
-/// Queue group name that servers keep for themselves.
+/// Queue group name reserved for servers.
 const RESERVED_QUEUE: &[u8] = b"_sys_";
 
 impl Engine {
     pub(crate) fn subscribe(&mut self, slot: u32, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
         let Some(conn) = self.conns.get(slot) else { return };
-        let verbose = conn.admission.wishes.verbose;
-        let permitted = conn.admission.permit.as_ref().is_none_or(|permit| permit.can_subscribe(subject, queue));
+        let verbose = conn.admission.options.verbose;
+        let permitted =
+            conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_subscribe(subject, queue));
         if !permitted || queue == Some(RESERVED_QUEUE) || queue == Some(THROTTLE_QUEUE) {
-            let text = violation(subject, queue);
-            self.refuse_subscription(slot, (subject, queue, sid), &text);
+            let text = format_violation(subject, queue);
+            self.reject_subscription(slot, (subject, queue, sid), &text);
             return;
         }
         let tokens_max = self.settings.sub_tokens_max as usize;
         if tokens_max > 0 && subject::tokens(subject).take(tokens_max + 1).count() > tokens_max {
-            let mut text = violation(subject, queue);
+            let mut text = format_violation(subject, queue);
             text.extend_from_slice(errors::VIOLATION_TOO_MANY_TOKENS.as_bytes());
-            self.refuse_subscription(slot, (subject, queue, sid), &text);
+            self.reject_subscription(slot, (subject, queue, sid), &text);
             return;
         }
         if conn.subs.len() >= conn.admission.subs_max as usize {
@@ -32,7 +33,7 @@ impl Engine {
             return;
         }
         if !conn.subs.contains_key(sid) {
-            // Deeper patterns than this cannot be walked in bounded time and space.
+            // The token limit bounds the time and stack depth of matching.
             if !subject::is_valid(subject) || subject::tokens(subject).nth(subject::TOKENS_MAX).is_some() {
                 self.send_err(slot, errors::INVALID_SUBJECT.as_bytes());
                 return;
@@ -44,8 +45,8 @@ impl Engine {
         }
     }
 
-    fn refuse_subscription(&mut self, slot: u32, asked: (&[u8], Option<&[u8]>, &[u8]), text: &[u8]) {
-        let (subject, queue, sid) = asked;
+    fn reject_subscription(&mut self, slot: u32, request: (&[u8], Option<&[u8]>, &[u8]), text: &[u8]) {
+        let (subject, queue, sid) = request;
         self.send_err(slot, text);
         let Some(conn) = self.conns.get(slot) else { return };
         self.events.push(Event::Violation {
@@ -60,53 +61,53 @@ impl Engine {
     pub(crate) fn add_sub(&mut self, slot: u32, subject: &[u8], queue: Option<&[u8]>, sid: &[u8]) {
         let Self { conns, accounts, subs, .. } = self;
         let Some(conn) = conns.get_mut(slot) else { return };
-        let number = conn.admission.account;
-        let Some(account) = accounts.get_mut(number as usize) else { return };
-        let filtered = conn.admission.permit.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
+        let account_id = conn.admission.account;
+        let Some(account) = accounts.get_mut(account_id as usize) else { return };
+        let filtered = conn.admission.permissions.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
         conn.filters_deliveries |= filtered;
         let sub = subs.insert(Sub {
             conn: slot,
-            account: number,
+            account: account_id,
             delivered: 0,
             max: 0,
             weight: 0,
             origin: None,
-            quiet: false,
-            made_ns: conn.last_in_ns,
+            draining: false,
+            created_ns: conn.last_in_ns,
             filtered,
-            place: account.interest.insert(subject, 0),
+            position: account.sublist.insert(subject, 0),
             subject: subject.into(),
             queue: queue.map(Into::into),
             sid: sid.into(),
         });
-        // The number is only known now: put it where the placeholder went.
+        // Replace the placeholder now that the subscription ID is known.
         if let Some(entry) = subs.get(sub) {
-            account.interest.set(entry.place, sub);
+            account.sublist.set(entry.position, sub);
         }
         account.newest_sub_ns = conn.last_in_ns;
         conn.subs.insert(sid.into(), sub);
-        self.forget_routes(number, subject);
-        self.note_interest(number, subject, queue, true);
-        if self.settings.routes || self.leafs > 0 {
-            self.interest_changed(slot, None, (number, subject, queue), 1);
+        self.invalidate_matches(account_id, subject);
+        self.notify_watches(account_id, subject, queue, true);
+        if self.settings.routes || self.leafnode_count > 0 {
+            self.interest_changed(slot, None, (account_id, subject, queue), 1);
         }
     }
 
-    /// Interest in `subject` changed.
-    pub(crate) fn forget_routes(&mut self, number: u32, subject: &[u8]) {
-        let Some(account) = self.accounts.get_mut(number as usize) else { return };
+    /// Invalidates the cached matches affected by an interest change on `subject`.
+    pub(crate) fn invalidate_matches(&mut self, account_id: u32, subject: &[u8]) {
+        let Some(account) = self.accounts.get_mut(account_id as usize) else { return };
         if subject::has_wildcard(subject) {
-            account.routes.forget_all();
+            account.match_cache.invalidate_all();
         } else {
-            account.routes.forget(subject);
+            account.match_cache.invalidate(subject);
         }
         if account.imported.is_some() {
-            self.forget_imported_routes(number, subject);
+            self.invalidate_exporter_matches(account_id, subject);
         }
     }
 
-    /// The control plane wants what is published on `subject`; it arrives as events with `tag`. Returns false for an
-    /// invalid subject or a tag in use.
+    /// Subscribes the control plane. Messages arrive as events that carry `tag`. Returns false if the subject is
+    /// invalid or the tag is in use.
     pub fn subscribe_internal(&mut self, account: u32, subject: &[u8], queue: Option<&[u8]>, tag: u64) -> bool {
         let slot = self.internal_slot();
         let sid = tag.to_string();
@@ -119,7 +120,7 @@ impl Engine {
         true
     }
 
-    /// Ends a subscription of the control plane.
+    /// Removes a control plane subscription.
     pub fn unsubscribe_internal(&mut self, tag: u64) {
         let slot = self.internal_slot();
         let sid = tag.to_string();
@@ -130,11 +131,11 @@ impl Engine {
 
     pub(crate) fn unsubscribe(&mut self, slot: u32, sid: &[u8], max: u64) {
         let Some(conn) = self.conns.get(slot) else { return };
-        let verbose = conn.admission.wishes.verbose;
-        if let Some(&number) = conn.subs.get(sid) {
-            match self.subs.get_mut(number) {
+        let verbose = conn.admission.options.verbose;
+        if let Some(&sub_id) = conn.subs.get(sid) {
+            match self.subs.get_mut(sub_id) {
                 Some(sub) if max > sub.delivered => sub.max = max,
-                _ => self.remove_sub(number),
+                _ => self.remove_sub(sub_id),
             }
         }
         if verbose {
@@ -142,71 +143,71 @@ impl Engine {
         }
     }
 
-    /// Takes a subscription out of everything.
-    pub(crate) fn remove_sub(&mut self, number: u32) {
-        let Some(sub) = self.subs.remove(number) else { return };
+    /// Removes a subscription and propagates the interest change.
+    pub(crate) fn remove_sub(&mut self, sub_id: u32) {
+        let Some(sub) = self.subs.remove(sub_id) else { return };
         if let Some(conn) = self.conns.get_mut(sub.conn) {
             conn.subs.remove(&sub.sid);
         }
         if self.settings.trace {
-            self.trace_end_of(&sub);
+            self.trace_sub_removed(&sub);
         }
         let Some(account) = self.accounts.get_mut(sub.account as usize) else { return };
-        if let Some(moved) = account.interest.remove(&sub.subject, sub.place) {
+        if let Some(moved) = account.sublist.remove(&sub.subject, sub.position) {
             if let Some(moved) = self.subs.get_mut(moved) {
-                moved.place = sub.place;
+                moved.position = sub.position;
             }
         }
-        self.forget_routes(sub.account, &sub.subject);
-        self.note_interest(sub.account, &sub.subject, sub.queue.as_deref(), false);
-        if !sub.quiet && (self.settings.routes || self.leafs > 0) {
-            let by = -i64::from(sub.weight.max(1));
-            self.interest_changed(sub.conn, sub.origin, (sub.account, &sub.subject, sub.queue.as_deref()), by);
+        self.invalidate_matches(sub.account, &sub.subject);
+        self.notify_watches(sub.account, &sub.subject, sub.queue.as_deref(), false);
+        if !sub.draining && (self.settings.routes || self.leafnode_count > 0) {
+            let delta = -i64::from(sub.weight.max(1));
+            self.interest_changed(sub.conn, sub.origin, (sub.account, &sub.subject, sub.queue.as_deref()), delta);
         }
         if sub.weight > 0 {
             self.count_peer_interest(sub.conn, (sub.account, &sub.subject, sub.queue.as_deref()), false);
         }
     }
 
-    /// Removes all subscriptions of a connection and says how many there were.
+    /// Removes all of a connection's subscriptions and returns their count.
     pub(crate) fn drop_subs(&mut self, slot: u32) -> u32 {
         let Some(conn) = self.conns.get_mut(slot) else { return 0 };
         let subs = std::mem::take(&mut conn.subs);
-        for &number in subs.values() {
-            self.remove_sub(number);
+        for &sub_id in subs.values() {
+            self.remove_sub(sub_id);
         }
         subs.len() as u32
     }
 
-    /// Removes those of `subs` that their user may not have any more, and tells the client.
+    /// Removes the subscriptions that permissions no longer allow and sends `-ERR` for each.
     pub(crate) fn recheck_subs(&mut self, slot: u32, subs: &[u32]) -> Vec<String> {
         let mut removed = Vec::new();
-        for &number in subs {
+        for &sub_id in subs {
             let Some(conn) = self.conns.get(slot) else { break };
-            let permit = conn.admission.permit.clone();
-            let Some(sub) = self.subs.get_mut(number) else { continue };
-            let Some(permit) = permit else {
+            let permissions = conn.admission.permissions.clone();
+            let Some(sub) = self.subs.get_mut(sub_id) else { continue };
+            let Some(permissions) = permissions else {
                 sub.filtered = false;
                 continue;
             };
-            if permit.can_subscribe(&sub.subject, sub.queue.as_deref()) {
-                sub.filtered = permit.delivery_filter_needed(&sub.subject);
+            if permissions.can_subscribe(&sub.subject, sub.queue.as_deref()) {
+                sub.filtered = permissions.delivery_filter_needed(&sub.subject);
                 continue;
             }
-            let mut text = violation(&sub.subject, sub.queue.as_deref());
+            let mut text = format_violation(&sub.subject, sub.queue.as_deref());
             errors::push_violation_sid(&mut text, &sub.sid);
             removed.push(format!(
                 "{:?} (sid {:?})",
                 String::from_utf8_lossy(&sub.subject),
                 String::from_utf8_lossy(&sub.sid)
             ));
-            self.remove_sub(number);
+            self.remove_sub(sub_id);
             self.send_err(slot, &text);
         }
         removed
     }
 
-    /// Closes a connection whose subscription limit was lowered below what it has.
+    /// Closes a connection that exceeds a lowered subscription limit.
     pub fn close_if_over_subs(&mut self, cid: u64) {
         let Some(slot) = self.slot_of(cid) else { return };
         let over = self.conns.get(slot).is_some_and(|c| c.subs.len() > c.admission.subs_max as usize);
@@ -217,7 +218,7 @@ impl Engine {
     }
 }
 
-fn violation(subject: &[u8], queue: Option<&[u8]>) -> Vec<u8> {
+fn format_violation(subject: &[u8], queue: Option<&[u8]>) -> Vec<u8> {
     let mut text = Vec::new();
     errors::push_permissions_violation_for_subscription(&mut text, subject);
     if let Some(queue) = queue {

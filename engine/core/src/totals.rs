@@ -1,63 +1,68 @@
-//! The counters of the whole engine. None is touched more often than once a flush, but for the traffic.
+//! Engine-wide counters. Only the traffic counters are updated per message.
 
-use crate::conn::{Kind, Traffic};
+use crate::conn::{ConnKind, Traffic};
 
-/// How often something befell connections, by what their other end is.
+/// Event counts by connection kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct ByKind {
+pub struct CountsByKind {
     /// Clients.
     pub clients: u64,
-    /// Servers of the cluster.
+    /// Routes.
     pub routes: u64,
-    /// Servers of other clusters.
+    /// Gateways.
     pub gateways: u64,
-    /// Leaf nodes and hubs.
-    pub leafs: u64,
+    /// Leafnodes and hubs.
+    pub leafnodes: u64,
 }
 
-impl ByKind {
-    /// Once more. Other processes of this node are not counted.
-    pub(crate) fn count(&mut self, kind: Kind) {
+impl CountsByKind {
+    /// Counts one event. Connections within this node are ignored.
+    pub(crate) fn increment(&mut self, kind: ConnKind) {
         match kind {
-            Kind::Client => self.clients += 1,
-            Kind::Route => self.routes += 1,
-            Kind::GatewayOut | Kind::GatewayIn => self.gateways += 1,
-            Kind::LeafBelow | Kind::LeafAbove => self.leafs += 1,
-            Kind::Internal | Kind::Link | Kind::Streams | Kind::JetStream | Kind::Router | Kind::Sibling => {}
+            ConnKind::Client => self.clients += 1,
+            ConnKind::Route => self.routes += 1,
+            ConnKind::GatewayOut | ConnKind::GatewayIn => self.gateways += 1,
+            ConnKind::LeafSpoke | ConnKind::LeafHub => self.leafnodes += 1,
+            ConnKind::Internal
+            | ConnKind::Link
+            | ConnKind::Streams
+            | ConnKind::JetStream
+            | ConnKind::Router
+            | ConnKind::Sibling => {}
         }
     }
 
-    /// All kinds together.
-    pub fn all(&self) -> u64 {
-        self.clients + self.routes + self.gateways + self.leafs
+    /// Returns the sum over all kinds.
+    pub fn total(&self) -> u64 {
+        self.clients + self.routes + self.gateways + self.leafnodes
     }
 }
 
-/// The counters of the whole engine.
+/// Engine-wide counters.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Totals {
     /// Traffic of all connections.
     pub traffic: Traffic,
-    /// The part of it that came from other servers, or went to them.
+    /// The part of `traffic` exchanged with other servers.
     pub routed: Traffic,
-    /// How often a connection was too slow, whether it was cut or forgiven.
+    /// Slow consumer detections, whether or not the connection was closed.
     pub slow_consumers: u64,
-    /// The same, without those that had not recovered from the time before.
-    pub newly_slow: ByKind,
-    /// Connections cut because pings went unanswered.
-    pub stale_connections: ByKind,
-    /// Subscriptions now.
+    /// Slow consumer detections, excluding repeats before a recovery.
+    pub newly_slow: CountsByKind,
+    /// Connections closed for unanswered pings.
+    pub stale_connections: CountsByKind,
+    /// Current subscriptions.
     pub subs: u64,
-    /// Connections now.
+    /// Current client connections.
     pub conns: u64,
-    /// Connections ever.
-    pub conns_ever: u64,
-    /// Memory taken by output that waits for slow sockets.
-    pub stuck_bytes: u64,
-    /// How often a publisher had to rest because a receiver was nearly full.
+    /// Client connections since startup.
+    pub total_conns: u64,
+    /// Memory held by output that sockets have not accepted.
+    pub backlog_bytes: u64,
+    /// Times that a publisher was stalled by a slow receiver.
     pub stalled: u64,
-    /// How often a socket that had kept up took less than there was for it.
+    /// Times that a partial write started a backlog.
     pub flush_stalls: u64,
-    /// Frames that were handed up for a decision.
+    /// Frames passed to the control plane for a decision.
     pub punts: u64,
 }

@@ -1,11 +1,10 @@
-//! Headers of a message that ask for a trace of its path, and editing of header blocks (reference: wire protocol 1.10, 1.19).
+//! Parsing of message trace headers, and header block editing.
 //!
-//! [`TraceHeaders::scan`] runs for every message that carries headers, so it first looks at nothing but how lines begin.
-//! It reads as nats-server does: names are case-sensitive except `traceparent`, the first value of a name counts, an
-//! empty value counts as none, and what follows a malformed line is not read.
+//! [`TraceHeaders::scan`] runs for every message with headers, so it starts with a cheap check of line prefixes.
+//! Parsing follows nats-server: names are case-sensitive except `traceparent`, the first value wins, empty values are
+//! ignored, and a malformed line ends parsing.
 //!
-//! Deliberately absent: what is done about it. Whether the destination is a fit subject, whether the publisher may publish
-//! there, and what to send to whom is decided by the caller.
+//! The caller validates the destination and checks permissions.
 
 use std::ops::Range;
 
@@ -14,64 +13,64 @@ const PREAMBLE: &[u8] = b"NATS/1.0\r\n";
 const LINE_END: &[u8] = b"\r\n";
 pub(crate) const DESTINATION: &[u8] = b"Nats-Trace-Dest";
 const ONLY: &[u8] = b"Nats-Trace-Only";
-/// Path of the copy, written by servers: `1`, `2`, nested `1.2`.
+/// Hop path set by servers, such as `1`, `2` or `1.2`.
 pub const HOP: &[u8] = b"Nats-Trace-Hop";
-/// Account that the trace belongs to, written by servers.
+/// Account in which the trace started, set by servers.
 pub const ORIGIN_ACCOUNT: &[u8] = b"Nats-Trace-Origin-Account";
 const TRACE_PARENT: &[u8] = b"traceparent";
 const ACCEPT_ENCODING: &[u8] = b"Accept-Encoding";
 pub(crate) const DISABLED: &[u8] = b"trace disabled";
 
-/// How the trace event may be written.
+/// Accepted encoding of the trace event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
-    /// As it is, but said so.
+    /// Explicitly uncompressed.
     Identity,
     /// RFC 1952.
     Gzip,
-    /// The framed format, which `s2` asks for as well.
+    /// Snappy framing format, also selected by `s2`.
     Snappy,
 }
 
-/// What a header block says about tracing. Ranges are places of values in the block, without white space around them.
+/// The trace headers of a message. Ranges locate trimmed values in the header block.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TraceHeaders {
-    /// Subject that the event goes to.
+    /// Subject on which to publish the trace event.
     pub destination: Option<Range<usize>>,
-    /// A server before this one turned tracing off; there is no destination then.
+    /// An upstream server disabled tracing; `destination` is then `None`.
     pub disabled: bool,
-    /// Trace without delivering. Counts only with a destination of its own.
+    /// Trace without delivering. Applies only with an explicit destination.
     pub only: bool,
     /// A `traceparent` has the sampled bit.
     pub sampled: bool,
-    /// Path of this copy.
+    /// Hop path.
     pub hop: Option<Range<usize>>,
-    /// Account that the trace belongs to. From a client it is forged, and disables tracing.
+    /// Account in which the trace started. If a client sets it, tracing is disabled.
     pub origin_account: Option<Range<usize>>,
-    /// How the event may be written; None when nothing is said.
+    /// The `Accept-Encoding` header, if present.
     pub accept_encoding: Option<Encoding>,
 }
 
 impl TraceHeaders {
-    /// Reads a block. None when it neither names a trace destination nor has a sampled `traceparent`.
+    /// Parses a header block. Returns `None` if it has neither a trace destination nor a sampled `traceparent`.
     #[inline]
     pub fn scan(block: &[u8]) -> Option<Self> {
         if !block.starts_with(PREAMBLE) {
             return None;
         }
-        let concerned =
-            memchr::memchr_iter(b'\n', block).any(|end| block.get(end + 1..).is_some_and(may_ask_for_trace));
-        if concerned {
-            read(block)
+        let may_trace =
+            memchr::memchr_iter(b'\n', block).any(|end| block.get(end + 1..).is_some_and(may_request_trace));
+        if may_trace {
+            parse(block)
         } else {
             None
         }
     }
 }
 
-/// Does a line begin like one that asks for a trace?
+/// Returns true if the line starts with a header name that can trigger tracing.
 #[inline]
-fn may_ask_for_trace(line: &[u8]) -> bool {
+fn may_request_trace(line: &[u8]) -> bool {
     match line.first() {
         Some(b'N') => is_named(line, DESTINATION),
         Some(b't' | b'T') => line.get(..TRACE_PARENT.len()).is_some_and(|name| name.eq_ignore_ascii_case(TRACE_PARENT)),
@@ -84,34 +83,34 @@ fn is_named(line: &[u8], name: &[u8]) -> bool {
 }
 
 #[cold]
-fn read(block: &[u8]) -> Option<TraceHeaders> {
+fn parse(block: &[u8]) -> Option<TraceHeaders> {
     let mut found = TraceHeaders::default();
     let mut only_seen = false;
     for line in lines(block).skip(1) {
-        let Some((name, place)) = name_and_value(block, &line) else {
+        let Some((name, range)) = name_and_value(block, &line) else {
             break;
         };
-        let value = block.get(place.clone()).unwrap_or(&[]);
+        let value = block.get(range.clone()).unwrap_or(&[]);
         if value.is_empty() {
             continue;
         }
         match name {
             DESTINATION if found.destination.is_none() && !found.disabled => {
                 found.disabled = value == DISABLED;
-                found.destination = (!found.disabled).then_some(place);
+                found.destination = (!found.disabled).then_some(range);
             }
             ONLY if !only_seen => {
                 only_seen = true;
                 found.only = [&b"true"[..], b"1", b"on"].iter().any(|yes| value.eq_ignore_ascii_case(yes));
             }
             HOP => {
-                found.hop.get_or_insert(place);
+                found.hop.get_or_insert(range);
             }
             ORIGIN_ACCOUNT => {
-                found.origin_account.get_or_insert(place);
+                found.origin_account.get_or_insert(range);
             }
             ACCEPT_ENCODING => {
-                found.accept_encoding.get_or_insert_with(|| encoding(value));
+                found.accept_encoding.get_or_insert_with(|| parse_encoding(value));
             }
             _ if name.eq_ignore_ascii_case(TRACE_PARENT) => found.sampled |= is_sampled(value),
             _ => {}
@@ -120,7 +119,7 @@ fn read(block: &[u8]) -> Option<TraceHeaders> {
     (found.destination.is_some() || found.disabled || found.sampled).then_some(found)
 }
 
-/// Places of the complete lines of a block, each without its line end.
+/// Iterates over the ranges of complete lines, excluding CRLF.
 fn lines(block: &[u8]) -> impl Iterator<Item = Range<usize>> + '_ {
     let mut start = 0;
     memchr::memmem::find_iter(block, LINE_END).map(move |end| {
@@ -130,7 +129,7 @@ fn lines(block: &[u8]) -> impl Iterator<Item = Range<usize>> + '_ {
     })
 }
 
-/// The name of a header line, and where its trimmed value stands.
+/// Returns a header's name and the range of its trimmed value.
 fn name_and_value<'a>(block: &'a [u8], line: &Range<usize>) -> Option<(&'a [u8], Range<usize>)> {
     let text = block.get(line.clone())?;
     let colon = memchr::memchr(b':', text)?;
@@ -140,7 +139,7 @@ fn name_and_value<'a>(block: &'a [u8], line: &Range<usize>) -> Option<(&'a [u8],
     Some((text.get(..colon)?, start..start + value.trim_ascii().len()))
 }
 
-/// The flags of a W3C `traceparent`: four fields, the last of two hex digits with the lowest bit set.
+/// Returns true if a W3C `traceparent` has four fields and its two-digit flags have the sampled bit set.
 fn is_sampled(value: &[u8]) -> bool {
     let mut fields = value.split(|&b| b == b'-');
     match (fields.by_ref().take(3).count(), fields.next(), fields.next()) {
@@ -151,7 +150,7 @@ fn is_sampled(value: &[u8]) -> bool {
     }
 }
 
-fn encoding(value: &[u8]) -> Encoding {
+fn parse_encoding(value: &[u8]) -> Encoding {
     let has = |word: &[u8]| value.windows(word.len()).any(|part| part.eq_ignore_ascii_case(word));
     if has(b"snappy") || has(b"s2") {
         Encoding::Snappy
@@ -162,8 +161,8 @@ fn encoding(value: &[u8]) -> Encoding {
     }
 }
 
-/// Writes to `out` the block with `name` set to `value`: earlier lines of that name go, the new one stands last. An empty
-/// block becomes one with this header alone. Line breaks in name or value are left out.
+/// Copies `block` to `out`, removing any `name` headers and appending the new one. Creates a block if `block` is empty.
+/// Strips line breaks from `name` and `value`.
 pub fn set_header(block: &[u8], name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     remove_header(block, name, out);
     if out.is_empty() {
@@ -183,8 +182,7 @@ pub fn set_header(block: &[u8], name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(LINE_END);
 }
 
-/// Writes to `out` the block without the lines of exactly that `name`; everything else stays byte for byte. Returns whether
-/// there was one.
+/// Copies `block` to `out` without the headers called exactly `name`. Returns true if any was removed.
 pub fn remove_header(block: &[u8], name: &[u8], out: &mut Vec<u8>) -> bool {
     out.clear();
     let mut copied = 0;
@@ -198,8 +196,8 @@ pub fn remove_header(block: &[u8], name: &[u8], out: &mut Vec<u8>) -> bool {
     copied > 0
 }
 
-/// True when a block holds no header but its first line and end, and may as well be left away.
-pub fn is_bare(block: &[u8]) -> bool {
+/// Returns true if a block has no headers or status and can be omitted.
+pub fn is_empty_block(block: &[u8]) -> bool {
     block.strip_prefix(PREAMBLE) == Some(LINE_END)
 }
 
@@ -212,10 +210,10 @@ mod tests {
         format!("NATS/1.0\r\n{headers}\r\n\r\n").into_bytes()
     }
 
-    /// What was found, with values instead of places.
-    fn seen(bytes: &[u8]) -> Option<String> {
+    /// Scans a block and formats the result.
+    fn summarize(bytes: &[u8]) -> Option<String> {
         let found = TraceHeaders::scan(bytes)?;
-        let value = |place: Option<Range<usize>>| String::from_utf8_lossy(&bytes[place?]).into_owned().into();
+        let value = |range: Option<Range<usize>>| String::from_utf8_lossy(&bytes[range?]).into_owned().into();
         let mut words: Vec<String> = Vec::new();
         let mut add = |label: &str, value: Option<String>| words.extend(value.map(|value| format!("{label}={value}")));
         add("to", value(found.destination));
@@ -230,16 +228,16 @@ mod tests {
 
     #[track_caller]
     fn expect(headers: &str, want: &str) {
-        assert_eq!(seen(&block(headers)).as_deref(), Some(want), "{headers:?}");
+        assert_eq!(summarize(&block(headers)).as_deref(), Some(want), "{headers:?}");
     }
 
     #[track_caller]
     fn expect_none(headers: &str) {
-        assert_eq!(seen(&block(headers)), None, "{headers:?}");
+        assert_eq!(summarize(&block(headers)), None, "{headers:?}");
     }
 
     #[test]
-    fn the_destination_is_found_by_its_exact_name() {
+    fn destination_requires_exact_name() {
         for headers in
             ["Nats-Trace-Dest: t", "Nats-Trace-Dest:t", "Nats-Trace-Dest:  t \t", "X: y\r\nNats-Trace-Dest: t"]
         {
@@ -263,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_value_counts() {
+    fn first_value_wins() {
         expect("Nats-Trace-Dest: t\r\nNats-Trace-Dest: u", "to=t");
         expect("Nats-Trace-Dest:\r\nNats-Trace-Dest: u", "to=u");
         expect("Nats-Trace-Dest: trace disabled\r\nNats-Trace-Dest: t", "disabled");
@@ -274,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn only_true_one_and_on_keep_the_message_back() {
+    fn trace_only_accepts_true_one_and_on() {
         for yes in ["true", "TRUE", "1", "On", "\ttrue "] {
             expect(&format!("Nats-Trace-Only: {yes}\r\nNats-Trace-Dest: t"), "to=t only");
         }
@@ -285,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn tracing_may_be_disabled_on_the_way() {
+    fn disabled_marker_is_recognized() {
         expect("Nats-Trace-Dest: trace disabled", "disabled");
         expect("Nats-Trace-Dest:  trace disabled ", "disabled");
         expect("Nats-Trace-Dest: Trace Disabled", "to=Trace Disabled");
@@ -293,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sampled_trace_parent_is_found_in_any_case() {
+    fn traceparent_is_case_insensitive() {
         for headers in [
             "traceparent: 00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
             "TraceParent:00-a-b-0F",
@@ -322,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_headers_come_along() {
+    fn parses_hop_account_and_encoding() {
         expect("Nats-Trace-Dest: t\r\nNats-Trace-Hop: 1.2", "to=t hop=1.2");
         expect("Nats-Trace-Dest: t\r\nNats-Trace-Origin-Account: A", "to=t account=A");
         expect("Nats-Trace-Dest: t\r\nNats-Trace-Origin-Account:", "to=t");
@@ -340,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_ends_at_a_malformed_line() {
+    fn parsing_stops_at_malformed_line() {
         expect_none("garbage\r\nNats-Trace-Dest: t");
         expect("Nats-Trace-Dest: t\r\ngarbage\r\nNats-Trace-Only: true", "to=t");
         expect("Nats-Trace-Dest: t\r\n\r\nNats-Trace-Only: true", "to=t");
@@ -353,10 +351,10 @@ mod tests {
             b"NATS/1.0\r\n\r\nNats-Trace-Dest: t\r\n\r\n",
             b"",
         ] {
-            assert_eq!(seen(bytes), None);
+            assert_eq!(summarize(bytes), None);
         }
-        assert_eq!(seen(b"NATS/1.0\r\nNats-Trace-Dest: t\r\n").as_deref(), Some("to=t"));
-        assert_eq!(seen(b"NATS/1.0\r\nNats-Trace-Dest: t\r\nNats-Trace-Only: true").as_deref(), Some("to=t"));
+        assert_eq!(summarize(b"NATS/1.0\r\nNats-Trace-Dest: t\r\n").as_deref(), Some("to=t"));
+        assert_eq!(summarize(b"NATS/1.0\r\nNats-Trace-Dest: t\r\nNats-Trace-Only: true").as_deref(), Some("to=t"));
     }
 
     fn set(block: &[u8], name: &str, value: &str) -> String {
@@ -366,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_set_at_the_end() {
+    fn set_header_appends() {
         assert_eq!(set(&block("A: 1"), "B", "2"), "NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n");
         assert_eq!(set(&block("B: 1\r\nA: 1\r\nB:x"), "B", "2"), "NATS/1.0\r\nA: 1\r\nB: 2\r\n\r\n");
         assert_eq!(set(b"", "B", "2"), "NATS/1.0\r\nB: 2\r\n\r\n");
@@ -382,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_removed_wherever_it_stands() {
+    fn remove_header_removes_all_occurrences() {
         let mut out = Vec::new();
         assert!(remove_header(&block("B: 1\r\nA: 1\r\nB: 2"), b"B", &mut out));
         assert_eq!(out, block("A: 1"));
@@ -390,12 +388,12 @@ mod tests {
         assert_eq!(out, block("A: 1"));
         assert!(remove_header(&block("B: 1"), b"B", &mut out));
         assert_eq!(out, b"NATS/1.0\r\n\r\n");
-        assert!(is_bare(&out) && !is_bare(&block("A: 1")) && !is_bare(b""));
+        assert!(is_empty_block(&out) && !is_empty_block(&block("A: 1")) && !is_empty_block(b""));
     }
 
     proptest! {
         #[test]
-        fn a_set_header_is_found_again(name in "[A-Za-z-]{1,8}", value in "[a-z0-9]{1,8}", headers in "([A-Za-z-]{1,8}: [a-z]{0,5}\r\n){0,4}") {
+        fn set_header_can_be_removed(name in "[A-Za-z-]{1,8}", value in "[a-z0-9]{1,8}", headers in "([A-Za-z-]{1,8}: [a-z]{0,5}\r\n){0,4}") {
             let before = format!("NATS/1.0\r\n{headers}\r\n");
             let (mut after, mut without) = (Vec::new(), Vec::new());
             set_header(before.as_bytes(), name.as_bytes(), value.as_bytes(), &mut after);
@@ -408,13 +406,13 @@ mod tests {
         }
 
         #[test]
-        fn the_quick_look_misses_nothing(headers in "((Nats-Trace-Dest|Nats-Trace-Hop|traceparent|TRACEPARENT|tra|x|)(:|: |)(t|00-a-b-01|)(\r\n|\n|\r)){0,5}") {
+        fn prefilter_agrees_with_full_parse(headers in "((Nats-Trace-Dest|Nats-Trace-Hop|traceparent|TRACEPARENT|tra|x|)(:|: |)(t|00-a-b-01|)(\r\n|\n|\r)){0,5}") {
             let bytes = format!("NATS/1.0\r\n{headers}\r\n").into_bytes();
-            prop_assert_eq!(TraceHeaders::scan(&bytes), read(&bytes));
+            prop_assert_eq!(TraceHeaders::scan(&bytes), parse(&bytes));
         }
 
         #[test]
-        fn nothing_panics_on_any_bytes(tail in prop::collection::vec(any::<u8>(), 0..60), name in prop::collection::vec(any::<u8>(), 0..4)) {
+        fn arbitrary_input_does_not_panic(tail in prop::collection::vec(any::<u8>(), 0..60), name in prop::collection::vec(any::<u8>(), 0..4)) {
             let bytes = [&b"NATS/1.0\r\nNats-Trace-Dest: t\r\n"[..], &tail].concat();
             let mut out = Vec::new();
             TraceHeaders::scan(&bytes);

@@ -1,8 +1,8 @@
-//! What TLS costs: bytes per second on one core in both directions, a handshake, and memory of an idle session.
+//! Measures single-core TLS throughput, handshake rate and idle session memory.
 //!
-//! `cargo bench --bench tls`. Nothing but cryptography and record handling is measured: the wire is memory.
+//! Run with `cargo bench --bench tls`. No sockets are used, so only cryptography and record handling count.
 
-#[allow(dead_code)] // the tests use more of it
+#[allow(dead_code)] // shared with the tests
 #[path = "../tests/behaviour/tls_kit.rs"]
 mod tls_kit;
 
@@ -16,10 +16,10 @@ use tls_kit::*;
 
 static LIVE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: every call goes to the system's allocator unchanged.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
         System.alloc(layout)
@@ -31,14 +31,14 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const BATCH_BYTES: usize = 256 * 1024;
 const ROUNDS: u32 = 5;
 const ROUND: Duration = Duration::from_millis(200);
 
-/// Prints the best of some rounds; `step` returns the time that counts and the units done in it.
-fn best(name: &str, unit: &str, mut step: impl FnMut() -> (Duration, f64)) {
+/// Prints the best rate of `ROUNDS` rounds. `step` returns the measured time and the units of work done.
+fn report_best(name: &str, unit: &str, mut step: impl FnMut() -> (Duration, f64)) {
     let mut best = 0.0_f64;
     for _ in 0..ROUNDS {
         let (mut spent, mut done) = (Duration::ZERO, 0.0);
@@ -52,8 +52,8 @@ fn best(name: &str, unit: &str, mut step: impl FnMut() -> (Duration, f64)) {
     println!("{name:44} {best:10.3} {unit}");
 }
 
-/// Processor time of this thread: what others do on the machine counts less than on the wall clock.
-fn processor_time() -> Duration {
+/// Returns this thread's CPU time, which is less sensitive to machine load than wall time.
+fn cpu_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the pointer is to a live timespec.
     let outcome = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
@@ -62,9 +62,9 @@ fn processor_time() -> Duration {
 }
 
 fn timed(step: impl FnOnce()) -> Duration {
-    let start = processor_time();
+    let start = cpu_time();
     step();
-    processor_time() - start
+    cpu_time() - start
 }
 
 fn measure(name: &str, client_spec: &ClientSpec, authority: &Authority) {
@@ -73,15 +73,15 @@ fn measure(name: &str, client_spec: &ClientSpec, authority: &Authority) {
     let (_, mut session) = connected(authority, &authority.spec(), client_spec).unwrap();
     println!("{name}: {}", session.cipher().unwrap_or_default());
     let mut out = vec![0; session.wire_bytes(data.len())];
-    best("  encrypt 256 KiB into 16 KiB records", "GB/s", || {
+    report_best("  encrypt 256 KiB into 16 KiB records", "GB/s", || {
         (timed(|| drop(black_box(session.encrypt_into(&data, &mut out)))), gigabytes)
     });
     let mut grown = Vec::new();
-    best("  the same, behind a vector", "GB/s", || {
+    report_best("  the same, behind a vector", "GB/s", || {
         grown.clear();
         (timed(|| drop(black_box(session.encrypt(&data, &mut grown)))), gigabytes)
     });
-    best("  encrypt 64 B records", "M/s", || {
+    report_best("  encrypt 64 B records", "M/s", || {
         let time = timed(|| {
             for piece in data.chunks(64) {
                 let _ = black_box(session.encrypt_into(piece, &mut out));
@@ -92,7 +92,7 @@ fn measure(name: &str, client_spec: &ClientSpec, authority: &Authority) {
     for record in [16_384, 1_024, 64] {
         let (mut client, mut session) = connected(authority, &authority.spec(), client_spec).unwrap();
         let mut plain = Vec::with_capacity(BATCH_BYTES);
-        best(&format!("  decrypt {record} B records, 64 KiB a read"), "GB/s", || {
+        report_best(&format!("  decrypt {record} B records, 64 KiB a read"), "GB/s", || {
             let mut wire = client_encrypts(&mut client, &data, record);
             let time = timed(|| {
                 plain.clear();
@@ -110,7 +110,7 @@ fn measure_handshakes(authority: &Authority) {
     let server = TlsServer::build(&authority.spec()).unwrap();
     for (name, resumed) in [("full", false), ("resumed", true)] {
         let config = ClientSpec::new(&TLS13).config(&authority.ca_pem);
-        best(&format!("handshake, TLS 1.3, {name}"), "/s on the server's side", || {
+        report_best(&format!("handshake, TLS 1.3, {name}"), "/s on the server's side", || {
             let config = if resumed { config.clone() } else { ClientSpec::new(&TLS13).config(&authority.ca_pem) };
             let mut client = rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
             let mut session = server.accept().unwrap();

@@ -1,109 +1,109 @@
-//! Writing: each touched connection is flushed once a cycle, here or by the crew.
+//! Output flushing: each touched connection is flushed once per iteration, inline or by the I/O pool.
 //!
-//! Output is lent to the crew when there is enough of it and other work is waiting; otherwise the hand-over costs more
-//! than it saves, and the receiver would wait for it. What comes back while input is being processed is only put in its
-//! place; flushing goes on when everything touched has been flushed.
+//! A write is offloaded only if it is large and other work is waiting; otherwise offloading costs more than it saves
+//! and adds latency. A buffer that returns while input is being processed is only restored. Its connection is flushed
+//! again after all touched connections.
 
 use std::io;
 
-use crate::ahead::Ahead;
-use crate::blocks::Input;
-use crate::crew::{Crew, Done, Job};
-use crate::io::Phase;
-use crate::link::{Ended, BATCH_BYTES};
-use crate::run::Run;
+use crate::event_loop::EventLoop;
+use crate::input_blocks::Input;
+use crate::io_pool::{Completion, IoPool, Job};
+use crate::layers::{Disconnect, BATCH_BYTES};
+use crate::read_ahead::CompletedRead;
+use crate::socket::Phase;
 
 use natsfleet_core::outbuf::OutBuf;
 
-/// Less output than this is written at once.
-const LEND_MIN: usize = 32 << 10;
-/// Jobs that may wait for the crew while the forwarding thread has something else to do.
-pub(crate) const WAITING_MAX: usize = 1;
-/// Looks at what is done, before the processor is offered to the crew.
-pub(crate) const LOOKS: u32 = 2_000;
+/// Smaller output is written inline.
+const OFFLOAD_BYTES_MIN: usize = 32 << 10;
+/// Maximum number of jobs left queued while the forwarding thread does other work.
+pub(crate) const QUEUED_JOBS_MAX: usize = 1;
+/// Number of polls for a completion before yielding the CPU.
+pub(crate) const SPINS_MAX: u32 = 2_000;
 
-/// What is with the crew.
-pub(crate) struct Lending {
-    pub crew: Crew,
+/// Tracks work offloaded to the I/O pool.
+pub(crate) struct Offload {
+    pub pool: IoPool,
     /// Other connections are ready to be read.
-    pub others_wait: bool,
+    pub others_ready: bool,
     /// The connection being read has more input.
-    pub more_follows: bool,
-    /// Several connections are to be flushed.
-    several: bool,
-    /// Jobs that have not come back.
-    pub out: usize,
-    /// Connections whose output has come back since others were flushed.
-    again: Vec<u32>,
-    /// Input that was read ahead and waits for its turn.
-    pub ahead: Vec<Ahead>,
-    pub done: Vec<Done>,
+    pub has_more_input: bool,
+    /// More than one connection is being flushed.
+    is_fan_out: bool,
+    /// Number of jobs whose completion has not been applied.
+    pub in_flight: usize,
+    /// Connections whose output buffer has returned since the last flush.
+    reflush: Vec<u32>,
+    /// Read-ahead results waiting to be processed.
+    pub completed_reads: Vec<CompletedRead>,
+    pub done: Vec<Completion>,
 }
 
-impl Lending {
-    pub(crate) fn new(crew: Crew) -> Self {
+impl Offload {
+    pub(crate) fn new(pool: IoPool) -> Self {
         Self {
-            crew,
-            others_wait: false,
-            more_follows: false,
-            several: false,
-            out: 0,
-            again: Vec::new(),
-            ahead: Vec::new(),
+            pool,
+            others_ready: false,
+            has_more_input: false,
+            is_fan_out: false,
+            in_flight: 0,
+            reflush: Vec::new(),
+            completed_reads: Vec::new(),
             done: Vec::new(),
         }
     }
 
-    fn is_worth_while(&self) -> bool {
-        self.crew.is_there() && (self.others_wait || self.more_follows)
+    fn is_worthwhile(&self) -> bool {
+        self.pool.has_threads() && (self.others_ready || self.has_more_input)
     }
 
-    /// Whether nothing is left to do here; what the crew has begun wakes the forwarding thread when it is done.
+    /// Returns true if the forwarding thread may sleep. Jobs in progress wake it when they complete.
     pub(crate) fn may_sleep(&self) -> bool {
-        self.out == 0 || (self.crew.waiting() == 0 && self.crew.call_me())
+        self.in_flight == 0 || (self.pool.waiting() == 0 && self.pool.request_wake())
     }
 }
 
-impl Run {
+impl EventLoop {
     /// Flushes every touched connection once.
     pub(crate) fn flush_all(&mut self, input: Input<'_>) {
         let mut touched = std::mem::take(&mut self.touched);
-        while self.engine.has_touched() {
-            self.engine.take_touched(&mut touched);
-            self.lending.several = touched.len() > 1;
+        while self.engine.has_dirty() {
+            self.engine.take_dirty(&mut touched);
+            self.offload.is_fan_out = touched.len() > 1;
             for &slot in &touched {
                 self.flush(slot, input);
             }
         }
         self.touched = touched;
-        self.lending.several = false;
-        self.flush_again(input);
+        self.offload.is_fan_out = false;
+        self.flush_returned(input);
     }
 
     pub(crate) fn flush(&mut self, slot: u32, input: Input<'_>) {
-        let Some(io) = self.ios.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        if matches!(io.phase, Phase::Draining | Phase::Gone) {
+        let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
+        if matches!(io.phase, Phase::Draining | Phase::Closed) {
             return;
         }
-        if io.lent {
-            let waits = self.engine.conn(slot).is_some_and(|conn| {
-                conn.closing().is_some() || conn.out().has_borrowed() || conn.out().pending() >= LEND_MIN
+        if io.write_offloaded {
+            let must_wait = self.engine.conn(slot).is_some_and(|conn| {
+                conn.closing().is_some() || conn.out().has_borrowed() || conn.out().pending() >= OFFLOAD_BYTES_MIN
             });
-            if !waits {
-                self.holding.lent();
+            if !must_wait {
+                self.backpressure.on_offloaded();
                 return;
             }
-            self.wait_for(slot, input);
+            self.wait_for_write(slot, input);
         }
-        if self.may_lend(slot, input) {
-            self.lend(slot, input);
+        if self.can_offload(slot, input) {
+            self.offload_write(slot, input);
             return;
         }
-        let Some(io) = self.ios.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        let outcome = if io.wants_write && !self.engine.tries_again(slot) {
-            // It was full, and will say when it is not.
+        let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
+        let outcome = if io.wants_write && !self.engine.take_write_retry(slot) {
+            // The socket is full; epoll reports when it is writable again.
             Ok(true)
-        } else if io.link.is_some() {
+        } else if io.layers.is_some() {
             self.write_layered(slot, input.bytes)
         } else {
             self.write_plain(slot, input.bytes)
@@ -111,119 +111,123 @@ impl Run {
         match outcome {
             Ok(full) => {
                 self.engine.flushed(slot, input.bytes, self.now_ns);
-                self.holding.flushed(slot, full);
-                if let Some(io) = self.io(slot) {
+                self.backpressure.on_flushed(slot, full);
+                if let Some(io) = self.socket(slot) {
                     io.wants_write = full;
                 }
-                self.watch(slot);
+                self.update_poll_interest(slot);
                 self.finish_if_closing(slot);
             }
-            Err(Failed::Socket(error)) => self.write_failed(slot, &error),
-            Err(Failed::Layers(Ended { reason, detail })) => self.peer_gone(slot, reason, &detail),
+            Err(WriteError::Socket(error)) => self.write_failed(slot, &error),
+            Err(WriteError::Layers(Disconnect { reason, detail })) => self.connection_lost(slot, reason, &detail),
         }
     }
 
-    fn may_lend(&mut self, slot: u32, input: Input<'_>) -> bool {
-        if !self.lending.is_worth_while() {
+    fn can_offload(&mut self, slot: u32, input: Input<'_>) -> bool {
+        if !self.offload.is_worthwhile() {
             return false;
         }
-        let plain = self.io(slot).is_some_and(|io| io.link.is_none() && !io.wants_write && io.phase == Phase::Open);
-        // Large payloads for one receiver are written best by who has just read them.
-        let several = self.lending.several;
+        let plain =
+            self.socket(slot).is_some_and(|io| io.layers.is_none() && !io.wants_write && io.phase == Phase::Open);
+        // Large payloads for a single receiver are cheapest to write on the thread that just read them.
+        let is_fan_out = self.offload.is_fan_out;
         let fits = |conn: &natsfleet_core::conn::Conn| {
             conn.closing().is_none()
-                && conn.out().pending() >= LEND_MIN
-                && (!conn.out().has_borrowed() || (several && input.block.is_some()))
+                && conn.out().pending() >= OFFLOAD_BYTES_MIN
+                && (!conn.out().has_borrowed() || (is_fan_out && input.block.is_some()))
         };
         plain && self.engine.conn(slot).is_some_and(fits)
     }
 
-    fn lend(&mut self, slot: u32, input: Input<'_>) {
-        let Some(out) = self.engine.lend(slot) else { return };
-        self.holding.lent();
-        let Some(io) = self.ios.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        io.lent = true;
+    fn offload_write(&mut self, slot: u32, input: Input<'_>) {
+        let Some(out) = self.engine.take_output(slot) else { return };
+        self.backpressure.on_offloaded();
+        let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
+        io.write_offloaded = true;
         let block = input.block.filter(|_| out.has_borrowed()).cloned();
-        self.lending.out += 1;
-        self.lending.crew.submit(Job::Write { slot, fd: io.raw(), out, block });
-        // Neither jobs nor what comes of them may pile up: they keep blocks alive, and copies of them are bounded only here.
-        self.help(WAITING_MAX);
-        self.put_back(input);
+        self.offload.in_flight += 1;
+        self.offload.pool.submit(Job::Write { slot, fd: io.raw_fd(), out, block });
+        // Do not let jobs or completions accumulate: they keep blocks alive, and this is the only bound on their
+        // memory.
+        self.run_queued_jobs(QUEUED_JOBS_MAX);
+        self.apply_completions(input);
     }
 
-    /// Does itself what the crew has not begun, but for so many jobs.
-    pub(crate) fn help(&mut self, but: usize) {
-        while self.lending.crew.waiting() > but {
-            let Some(job) = self.lending.crew.take_back() else { return };
-            let done = job.perform(&mut self.gather);
-            self.lending.done.push(done);
+    /// Runs queued jobs on this thread until at most `keep` remain.
+    pub(crate) fn run_queued_jobs(&mut self, keep: usize) {
+        while self.offload.pool.waiting() > keep {
+            let Some(job) = self.offload.pool.steal() else { return };
+            let done = job.perform(&mut self.iovecs);
+            self.offload.done.push(done);
         }
     }
 
-    /// Puts back what the crew has done, and flushes those who got something new meanwhile.
-    pub(crate) fn collect(&mut self) {
-        if self.lending.out > 0 {
-            self.put_back(Input::NONE);
+    /// Applies completions and flushes the connections that got more output meanwhile.
+    pub(crate) fn poll_completions(&mut self) {
+        if self.offload.in_flight > 0 {
+            self.apply_completions(Input::NONE);
         }
-        // The last of it may have come back to somebody who waited for something else.
-        self.flush_again(Input::NONE);
+        // The last completion may have been applied while waiting for a different job.
+        self.flush_returned(Input::NONE);
     }
 
-    /// The output of this connection must be here before anything else can be done with it.
-    fn wait_for(&mut self, slot: u32, input: Input<'_>) {
-        if let Some(job) = self.lending.crew.take_back_write(slot) {
-            let done = job.perform(&mut self.gather);
-            self.lending.done.push(done);
+    /// Blocks until the connection's output buffer returns from the I/O pool.
+    fn wait_for_write(&mut self, slot: u32, input: Input<'_>) {
+        if let Some(job) = self.offload.pool.steal_write(slot) {
+            let done = job.perform(&mut self.iovecs);
+            self.offload.done.push(done);
         }
-        let mut patience = LOOKS;
+        let mut spins_left = SPINS_MAX;
         loop {
-            self.put_back(input);
-            if self.io(slot).is_none_or(|io| !io.lent) {
+            self.apply_completions(input);
+            if self.socket(slot).is_none_or(|io| !io.write_offloaded) {
                 return;
             }
-            look_again(&mut patience);
+            spin_or_yield(&mut spins_left);
         }
     }
 
-    pub(crate) fn put_back(&mut self, input: Input<'_>) {
-        let mut done = std::mem::take(&mut self.lending.done);
-        self.lending.crew.take_done(&mut done);
+    pub(crate) fn apply_completions(&mut self, input: Input<'_>) {
+        let mut done = std::mem::take(&mut self.offload.done);
+        self.offload.pool.take_completions(&mut done);
         for done in done.drain(..) {
-            self.lending.out -= 1;
+            self.offload.in_flight -= 1;
             match done {
-                Done::Written { slot, mut out, block, written, error, spent } => {
-                    // Memory for what a full socket did not take is had here, where it is counted.
-                    let lent_with = block.as_ref().map_or(&[][..], |block| block.as_slice());
-                    self.engine.detach_lent(&mut out, spent, lent_with);
-                    self.put_back_output(slot, out, written, error, input);
+                Completion::Written { slot, mut out, block, written, error, spent } => {
+                    // Copy the unwritten remainder on this thread, where memory is accounted.
+                    let borrowed = block.as_ref().map_or(&[][..], |block| block.as_slice());
+                    self.engine.detach_output(&mut out, spent, borrowed);
+                    self.restore_output(slot, out, written, error, input);
                 }
-                Done::Read { slot, block, part, count } => self.lending.ahead.push(Ahead { slot, block, part, count }),
+                Completion::Read { slot, block, part, count } => {
+                    self.offload.completed_reads.push(CompletedRead { slot, block, part, count })
+                }
             }
         }
-        self.lending.done = done;
+        self.offload.done = done;
     }
 
-    fn put_back_output(&mut self, slot: u32, out: OutBuf, written: usize, error: Option<io::Error>, input: Input<'_>) {
-        let Some(io) = self.ios.get_mut(slot as usize).and_then(Option::as_mut) else { return };
-        io.lent = false;
-        if io.phase == Phase::Gone {
-            self.end(slot);
+    fn restore_output(&mut self, slot: u32, out: OutBuf, written: usize, error: Option<io::Error>, input: Input<'_>) {
+        let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
+        io.write_offloaded = false;
+        if io.phase == Phase::Closed {
+            self.close_socket(slot);
             return;
         }
         io.wants_write = !out.is_empty();
-        self.engine.give_back(slot, out, written, input.bytes, self.now_ns);
+        self.engine.return_output(slot, out, written, input.bytes, self.now_ns);
         match error {
             Some(error) => self.write_failed(slot, &error),
             None => {
-                self.watch(slot);
-                self.lending.again.push(slot);
+                self.update_poll_interest(slot);
+                self.offload.reflush.push(slot);
             }
         }
     }
 
-    /// Those whose output has come back, and who have something new or are to be closed.
-    fn flush_again(&mut self, input: Input<'_>) {
-        while let Some(slot) = self.lending.again.pop() {
+    /// Flushes connections whose buffer has returned and that have more output or are closing.
+    fn flush_returned(&mut self, input: Input<'_>) {
+        while let Some(slot) = self.offload.reflush.pop() {
             let idle = self.engine.conn(slot).is_none_or(|conn| conn.pending() == 0 && conn.closing().is_none());
             if !idle {
                 self.flush(slot, input);
@@ -231,33 +235,34 @@ impl Run {
         }
     }
 
-    /// Writes a plain connection's output; true when the socket took less than there is.
-    fn write_plain(&mut self, slot: u32, input: &[u8]) -> Result<bool, Failed> {
-        let Some(fd) = self.io(slot).map(|io| io.raw()) else { return Ok(false) };
+    /// Writes a plain connection's output. Returns true if the socket is full.
+    fn write_plain(&mut self, slot: u32, input: &[u8]) -> Result<bool, WriteError> {
+        let Some(fd) = self.socket(slot).map(|io| io.raw_fd()) else { return Ok(false) };
         while let Some(conn) = self.engine.conn(slot).filter(|conn| !conn.out().is_empty()) {
-            self.gather.clear();
-            conn.out().chunks(input, |part| self.gather.push(part));
+            self.iovecs.clear();
+            conn.out().chunks(input, |part| self.iovecs.push(part));
             // SAFETY: the chunks borrow from the connection's buffer and from `input`; neither changes before this returns.
-            let written = match unsafe { self.gather.send(fd) } {
+            let written = match unsafe { self.iovecs.send(fd) } {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                other => written(other)?,
+                other => check_write(other)?,
             };
-            self.engine.wrote(slot, written);
-            if written < self.gather.bytes() {
+            self.engine.record_written(slot, written);
+            if written < self.iovecs.bytes() {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
-    /// The same through layers: what they have ready, then as much of the core's output as may follow it.
-    fn write_layered(&mut self, slot: u32, input: &[u8]) -> Result<bool, Failed> {
+    /// Writes a layered connection's encoded bytes, then further output from the core. Returns true if the socket is
+    /// full.
+    fn write_layered(&mut self, slot: u32, input: &[u8]) -> Result<bool, WriteError> {
         loop {
-            let Some(io) = self.ios.get_mut(slot as usize).and_then(Option::as_mut) else { return Ok(false) };
-            let fd = io.raw();
-            let (Some(link), Some(conn)) = (&mut io.link, self.engine.conn(slot)) else { return Ok(false) };
+            let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return Ok(false) };
+            let fd = io.raw_fd();
+            let (Some(link), Some(conn)) = (&mut io.layers, self.engine.conn(slot)) else { return Ok(false) };
             let out = conn.out();
-            let mut follow = link.announce(out.pending());
+            let mut follow = link.begin_passthrough(out.pending());
             if follow == 0 && link.wire().is_empty() && !out.is_empty() {
                 let mut pieces: Vec<&[u8]> = Vec::new();
                 let mut left = BATCH_BYTES;
@@ -267,30 +272,30 @@ impl Run {
                     pieces.push(taken);
                     left > 0
                 });
-                link.heed_round_trip(conn.rtt_ns());
-                link.encode(&pieces, &mut self.bench).map_err(Failed::Layers)?;
-                self.engine.moved_below(slot, BATCH_BYTES - left);
+                link.update_rtt(conn.rtt_ns());
+                link.encode(&pieces, &mut self.codec_scratch).map_err(WriteError::Layers)?;
+                self.engine.record_moved_to_transport(slot, BATCH_BYTES - left);
                 continue;
             }
-            self.gather.clear();
-            self.gather.push(link.wire());
+            self.iovecs.clear();
+            self.iovecs.push(link.wire());
             out.chunks(input, |part| {
                 let taken = part.get(..follow).unwrap_or(part);
                 follow -= taken.len();
-                self.gather.push(taken) && follow > 0
+                self.iovecs.push(taken) && follow > 0
             });
-            if self.gather.bytes() == 0 {
+            if self.iovecs.bytes() == 0 {
                 return Ok(false);
             }
             // SAFETY: the chunks borrow from the link, the connection's buffer and `input`; none changes before this returns.
-            let written = match unsafe { self.gather.send(fd) } {
+            let written = match unsafe { self.iovecs.send(fd) } {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                other => written(other)?,
+                other => check_write(other)?,
             };
-            let full = written < self.gather.bytes();
-            let own = link.wrote(written);
-            self.engine.wrote_below(slot, written - own, link.wire().len());
-            self.engine.wrote(slot, own);
+            let full = written < self.iovecs.bytes();
+            let own = link.advance(written);
+            self.engine.record_transport_written(slot, written - own, link.wire().len());
+            self.engine.record_written(slot, own);
             if full {
                 return Ok(true);
             }
@@ -298,28 +303,28 @@ impl Run {
     }
 }
 
-/// Waits a moment for the crew: it is about to be done, unless it has no processor.
-pub(crate) fn look_again(patience: &mut u32) {
-    if *patience > 0 {
-        *patience -= 1;
+/// Spins while the I/O pool is likely to finish soon, then yields in case it needs this CPU.
+pub(crate) fn spin_or_yield(spins_left: &mut u32) {
+    if *spins_left > 0 {
+        *spins_left -= 1;
         std::hint::spin_loop();
     } else {
         std::thread::yield_now();
     }
 }
 
-/// Why nothing more can be written.
-enum Failed {
+/// A fatal error on the write path.
+enum WriteError {
     Socket(io::Error),
-    Layers(Ended),
+    Layers(Disconnect),
 }
 
-/// What a write achieved: nothing for now is no error.
-fn written(result: io::Result<usize>) -> Result<usize, Failed> {
+/// Maps `WouldBlock` to zero bytes written.
+fn check_write(result: io::Result<usize>) -> Result<usize, WriteError> {
     match result {
         Ok(count) => Ok(count),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(0),
-        Err(error) => Err(Failed::Socket(error)),
+        Err(error) => Err(WriteError::Socket(error)),
     }
 }
 
@@ -335,35 +340,35 @@ mod tests {
     use super::*;
     use crate::forwarder::Shared;
 
-    /// A connection whose output is lent, and its peer. There is no crew: the test is that.
-    fn with_lent_output() -> io::Result<(Run, UnixStream, u32, OutBuf)> {
-        let mut run = Run::new(Engine::new(Settings::default(), 1), Arc::new(Shared::new()?), 0)?;
-        run.engine().install_account(0, None);
+    /// Creates a connection with an offloaded write, and its peer. The test plays the I/O pool.
+    fn with_offloaded_output() -> io::Result<(EventLoop, UnixStream, u32, OutBuf)> {
+        let mut event_loop = EventLoop::new(Engine::new(Settings::default(), 1), Arc::new(Shared::new()?), 0)?;
+        event_loop.engine().install_account(0, None);
         let (peer, ours) = UnixStream::pair()?;
         peer.set_nonblocking(true)?;
         ours.set_nonblocking(true)?;
-        run.adopt(ours.into(), None, Admission { cid: 7, ..Admission::default() }, b"", Vec::new());
-        let slot = run.engine().slot_of(7).unwrap();
-        run.engine().send(slot, b"first");
-        let out = run.engine().lend(slot).unwrap();
-        run.io(slot).unwrap().lent = true;
-        run.lending.out = 1;
-        Ok((run, peer, slot, out))
+        event_loop.adopt(ours.into(), None, Admission { cid: 7, ..Admission::default() }, b"", Vec::new());
+        let slot = event_loop.engine().slot_of(7).unwrap();
+        event_loop.engine().send(slot, b"first");
+        let out = event_loop.engine().take_output(slot).unwrap();
+        event_loop.socket(slot).unwrap().write_offloaded = true;
+        event_loop.offload.in_flight = 1;
+        Ok((event_loop, peer, slot, out))
     }
 
     #[test]
-    fn what_came_while_output_was_lent_is_flushed_however_it_comes_back() {
-        let (mut run, mut peer, slot, out) = with_lent_output().unwrap();
-        run.engine().send(slot, b"second");
-        run.flush_all(Input::NONE);
+    fn output_queued_during_offload_is_flushed() {
+        let (mut event_loop, mut peer, slot, out) = with_offloaded_output().unwrap();
+        event_loop.engine().send(slot, b"second");
+        event_loop.flush_all(Input::NONE);
         let mut buffer = [0; 100];
-        assert!(peer.read(&mut buffer).is_err(), "nothing may overtake what is lent");
-        let fd = run.io(slot).unwrap().raw();
-        let done = Job::Write { slot, fd, out, block: None }.perform(&mut run.gather);
-        run.lending.done.push(done);
-        // As by somebody who waits for input that was read ahead: the last job is back before the loop looks.
-        run.put_back(Input::NONE);
-        run.collect();
+        assert!(peer.read(&mut buffer).is_err(), "new output overtook the offloaded write");
+        let fd = event_loop.socket(slot).unwrap().raw_fd();
+        let done = Job::Write { slot, fd, out, block: None }.perform(&mut event_loop.iovecs);
+        event_loop.offload.done.push(done);
+        // As when waiting for a read-ahead, the completion is applied before the loop polls for it.
+        event_loop.apply_completions(Input::NONE);
+        event_loop.poll_completions();
         let count = peer.read(&mut buffer).unwrap();
         assert_eq!(&buffer[..count], b"firstsecond");
     }

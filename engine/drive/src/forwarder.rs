@@ -1,4 +1,4 @@
-//! The control plane's handle on a forwarding thread.
+//! The control plane's handle to a forwarding thread.
 
 use std::io;
 use std::os::fd::RawFd;
@@ -7,39 +7,39 @@ use std::sync::{mpsc, Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::event::{Event, Events};
+use natsfleet_core::event::{Event, EventQueue};
 
-use crate::poll::Wake;
-use crate::run::Run;
+use crate::event_loop::EventLoop;
+use crate::poll::Waker;
 
-/// Events of the droppable kind that wait for a slow control plane.
-const WAITING_EVENTS_MAX: usize = 65_536;
-const WAITING_EVENT_BYTES_MAX: usize = 64 << 20;
+/// Limits on droppable events queued for a slow control plane.
+const PENDING_EVENTS_MAX: usize = 65_536;
+const PENDING_EVENT_BYTES_MAX: usize = 64 << 20;
 
-/// The first connection from outside normally gets this client id (reference: operations 5.1).
+/// The client ID that the first external connection normally gets in nats-server.
 pub(crate) const FIRST_CID: u64 = 5;
 
-/// Matching recurses once for each token of a pattern, of which there may be thousands.
+/// Matching recurses once per token, and a subject may have thousands.
 const STACK_BYTES: usize = 32 << 20;
 
-type Command = Box<dyn FnOnce(&mut Run) + Send>;
+type Command = Box<dyn FnOnce(&mut EventLoop) + Send>;
 
-/// What both sides hold.
+/// State shared between the control plane and the forwarding thread.
 pub(crate) struct Shared {
     commands: Mutex<Vec<Command>>,
     has_commands: AtomicBool,
     pub(crate) stop: AtomicBool,
-    pub(crate) wake_thread: Wake,
-    events: Mutex<Events>,
+    pub(crate) wake_thread: Waker,
+    events: Mutex<EventQueue>,
     has_events: AtomicBool,
-    wake_control: Wake,
+    wake_control: Waker,
     next_cid: AtomicU64,
-    /// The account whose interest is followed, and its stamp when events were put up last.
-    watched: AtomicU32,
+    /// The account whose interest is tracked, and its interest stamp when events were last published.
+    watched_account: AtomicU32,
     interest: AtomicU64,
 }
 
-/// A lock that stays usable after a panic elsewhere: the data is a queue, whole after each operation.
+/// Locks a mutex and ignores poisoning. The guarded queues are consistent after every operation.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
@@ -50,17 +50,17 @@ impl Shared {
             commands: Mutex::new(Vec::new()),
             has_commands: AtomicBool::new(false),
             stop: AtomicBool::new(false),
-            wake_thread: Wake::new()?,
-            events: Mutex::new(Events::new(WAITING_EVENTS_MAX, WAITING_EVENT_BYTES_MAX)),
+            wake_thread: Waker::new()?,
+            events: Mutex::new(EventQueue::new(PENDING_EVENTS_MAX, PENDING_EVENT_BYTES_MAX)),
             has_events: AtomicBool::new(false),
-            wake_control: Wake::new()?,
+            wake_control: Waker::new()?,
             next_cid: AtomicU64::new(FIRST_CID),
-            watched: AtomicU32::new(u32::MAX),
+            watched_account: AtomicU32::new(u32::MAX),
             interest: AtomicU64::new(0),
         })
     }
 
-    /// A client id that was never used.
+    /// Allocates a client ID.
     pub(crate) fn next_cid(&self) -> u64 {
         self.next_cid.fetch_add(1, Ordering::Relaxed)
     }
@@ -72,25 +72,25 @@ impl Shared {
         std::mem::take(&mut *lock(&self.commands))
     }
 
-    /// Puts events where the control plane finds them, without waking it.
-    pub(crate) fn put_up(&self, engine: &mut Engine) {
-        let stamp = engine.interest_stamp(self.watched.load(Ordering::Acquire));
+    /// Moves events to the shared queue without waking the control plane.
+    pub(crate) fn publish_events(&self, engine: &mut Engine) {
+        let stamp = engine.interest_generation(self.watched_account.load(Ordering::Acquire));
         let mut waiting = lock(&self.events);
         self.interest.store(stamp, Ordering::Release);
-        waiting.absorb(engine.events());
+        waiting.append(engine.events());
     }
 
-    /// Wakes the control plane, unless it has been woken and has not looked yet.
+    /// Wakes the control plane unless a wake-up is already pending.
     pub(crate) fn wake_control(&self) {
         if !self.has_events.swap(true, Ordering::AcqRel) {
-            self.wake_control.raise();
+            self.wake_control.wake();
         }
     }
 }
 
-/// The forwarding thread is not there any more.
+/// The forwarding thread has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Gone;
+pub struct StoppedError;
 
 /// A forwarding thread.
 pub struct Forwarder {
@@ -99,22 +99,22 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Starts the thread, and so many others that read and write for it. `seed` must be unpredictable.
-    pub fn start(settings: Settings, seed: u64, crew: usize) -> io::Result<Self> {
+    /// Starts the forwarding thread and `io_threads` I/O threads. `seed` must be unpredictable.
+    pub fn start(settings: Settings, seed: u64, io_threads: usize) -> io::Result<Self> {
         let shared = Arc::new(Shared::new()?);
-        let mut run = Run::new(Engine::new(settings, seed), Arc::clone(&shared), crew)?;
+        let mut event_loop = EventLoop::new(Engine::new(settings, seed), Arc::clone(&shared), io_threads)?;
         let thread =
             std::thread::Builder::new().name("nf-forward".into()).stack_size(STACK_BYTES).spawn(move || {
-                crate::poll::ask_for_short_slices();
+                crate::poll::request_short_time_slice();
                 // A broken invariant must not leave clients hanging on a process that no longer forwards.
-                if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run.forward())).is_err() {
+                if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| event_loop.run())).is_err() {
                     std::process::abort();
                 }
             })?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// A client id for a connection that the control plane accepts itself.
+    /// Allocates a client ID for a connection that the control plane accepts itself.
     pub fn next_cid(&self) -> u64 {
         self.shared.next_cid()
     }
@@ -124,12 +124,11 @@ impl Forwarder {
         self.shared.next_cid.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// What both sides hold.
     pub(crate) fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
 
-    /// Becomes readable when there are events.
+    /// Returns a descriptor that is readable while events are pending.
     pub fn events_fd(&self) -> RawFd {
         self.shared.wake_control.fd()
     }
@@ -145,57 +144,60 @@ impl Forwarder {
             }
         }
         if events.is_empty() {
-            self.shared.wake_control.lower();
+            self.shared.wake_control.reset();
             self.shared.has_events.store(false, Ordering::Release);
         }
         taken
     }
 
-    /// `Engine::interest_stamp` as it was when events were put up last; 0 is unknown. One account is followed, from the first
-    /// question on.
+    /// Returns the account's interest stamp as of the last published events, or 0 if unknown. Only the most recently
+    /// queried account is tracked.
     pub fn interest_stamp(&self, account: u32) -> u64 {
-        if self.shared.watched.swap(account, Ordering::AcqRel) == account {
+        if self.shared.watched_account.swap(account, Ordering::AcqRel) == account {
             self.shared.interest.load(Ordering::Acquire)
         } else {
             0
         }
     }
 
-    /// Events that were dropped because the control plane was too slow.
+    /// Returns the number of events dropped because the control plane was too slow.
     pub fn dropped_events(&self) -> u64 {
         lock(&self.shared.events).dropped()
     }
 
-    /// Events that the control plane has not taken yet.
-    pub fn waiting_events(&self) -> usize {
+    /// Returns the number of events that the control plane has not taken yet.
+    pub fn pending_events(&self) -> usize {
         lock(&self.shared.events).len()
     }
 
-    /// Has the thread do something between two batches of input.
-    pub fn tell(&self, command: impl FnOnce(&mut Run) + Send + 'static) {
+    /// Queues a command to run on the forwarding thread between input batches.
+    pub fn submit(&self, command: impl FnOnce(&mut EventLoop) + Send + 'static) {
         lock(&self.shared.commands).push(Box::new(command));
         if !self.shared.has_commands.swap(true, Ordering::AcqRel) {
-            self.shared.wake_thread.raise();
+            self.shared.wake_thread.wake();
         }
     }
 
-    /// Has the thread do something and waits for the answer. What led to it has been reported by then: whoever reads events
-    /// afterwards misses nothing that the answer rests on.
-    pub fn ask<T: Send + 'static>(&self, question: impl FnOnce(&mut Run) -> T + Send + 'static) -> Result<T, Gone> {
+    /// Runs `query` on the forwarding thread and waits for the result. All events that precede the result are published
+    /// before this returns.
+    pub fn call<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&mut EventLoop) -> T + Send + 'static,
+    ) -> Result<T, StoppedError> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        self.tell(move |run| {
-            let answer = question(run);
-            run.report();
-            // The asker waits for this; it only disappears with the process.
-            let _ = sender.send(answer);
+        self.submit(move |event_loop| {
+            let result = query(event_loop);
+            event_loop.report_events();
+            // The caller is blocked on the receiver, so this fails only at process exit.
+            let _ = sender.send(result);
         });
-        receiver.recv().map_err(|_| Gone)
+        receiver.recv().map_err(|_| StoppedError)
     }
 
-    /// Ends the thread; its sockets are closed.
+    /// Stops the thread and closes its sockets.
     pub fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Release);
-        self.shared.wake_thread.raise();
+        self.shared.wake_thread.wake();
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }

@@ -1,35 +1,36 @@
-//! Threads, epoll and sockets around the core; and the same without any of them, for those who bring their own.
+//! The I/O driver: threads, epoll and sockets around the sans-IO core, plus a manual driver for callers that do their
+//! own I/O.
 //!
-//! One forwarding thread owns one `natsfleet_core::engine::Engine` and the sockets of its connections. The control plane
-//! talks to it through `Forwarder`: commands go in, events come out, each with its own wake-up descriptor.
+//! A forwarding thread owns one core `Engine` and the sockets of its connections. The control plane sends commands and
+//! receives events through `Forwarder`. Each direction has its own wake-up descriptor.
 
-mod ahead;
-mod blocks;
-mod crew;
-mod door;
-mod doors;
-mod ending;
+mod accept;
+mod backpressure;
+mod close;
+mod event_loop;
+mod fairness;
 mod flush;
 mod forwarder;
-mod framing;
-mod held;
-mod io;
-mod link;
+mod input_blocks;
+mod io_pool;
+mod layers;
+mod listener;
 mod manual;
-mod pace;
-mod patience;
 mod poll;
-mod run;
+mod read_ahead;
 mod s2;
-mod share;
+mod socket;
+mod spin;
 pub mod streams;
 mod throttle;
+mod timeouts;
 pub mod tls;
+mod websocket;
 
-pub use door::Door;
-pub use forwarder::{Forwarder, Gone};
-pub use framing::WsSession;
-pub use link::Link;
-pub use manual::{Fate, Manual, Taken};
-pub use run::Run;
+pub use event_loop::EventLoop;
+pub use forwarder::{Forwarder, StoppedError};
+pub use layers::Layers;
+pub use listener::ListenerConfig;
+pub use manual::{FeedStatus, ManualDriver, Output};
 pub use s2::S2Session;
+pub use websocket::WsSession;

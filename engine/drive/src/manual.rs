@@ -1,56 +1,56 @@
-//! The core driven by hand: no thread, no socket, no clock.
+//! Drives the core without threads, sockets or a clock.
 //!
-//! For connections that the control plane keeps, and for simulations. What a forwarding thread does with a socket, the
-//! caller does with `feed` and `take_output`; output that was not taken is treated like output that a full socket refused,
-//! so limits and deadlines are the same. The dialogue of a connection is byte for byte that of a forwarding thread.
+//! Used for simulations and for connections that the control plane owns. The caller replaces socket I/O with `feed` and
+//! `take_output`. Output that is not taken counts as blocked on a full socket, so the same limits and deadlines apply.
+//! The bytes exchanged are identical to those of a forwarding thread.
 //!
-//! A connection that the core has closed can still be asked for its last output, for as long as a closing socket gets.
+//! The final output of a closed connection stays available for as long as a closing socket would be flushed.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 
-use natsfleet_core::conn::{Admission, Arrival};
+use natsfleet_core::conn::{AcceptInfo, Admission};
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::errors::CloseReason;
 
 use crate::forwarder::FIRST_CID;
-use crate::pace::{rest_ns, FINISH_NS};
+use crate::timeouts::{stall_ns, CLOSE_FLUSH_NS};
 
-/// One connection: what was fed but not processed, and why not.
-struct Line {
+/// A connection's unprocessed input and pause state.
+struct ConnState {
     slot: u32,
     partial: Vec<u8>,
     need: usize,
-    rests_until_ns: Option<u64>,
+    stalled_until_ns: Option<u64>,
     finishing: bool,
 }
 
-/// What became of input.
+/// The result of feeding input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// Everything that was whole has been processed.
+pub enum FeedStatus {
+    /// All complete frames were processed.
     Processed,
-    /// A receiver is nearly full: feed nothing before `tick` has come to this time. What was fed meanwhile is kept.
-    Rests(u64),
-    /// The control plane has a CONNECT to answer first. What was fed meanwhile is kept.
-    Waits,
+    /// A receiver is nearly full. Stop feeding until `tick` reaches this time; further input is buffered.
+    StalledUntil(u64),
+    /// The control plane must handle a CONNECT first. Further input is buffered.
+    AwaitingAuth,
     /// The connection is closed or unknown; nothing was processed.
-    Gone,
+    Closed,
 }
 
 /// Output of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Taken {
+pub struct Output {
     /// The next bytes for the peer.
     pub bytes: Vec<u8>,
-    /// Nothing follows, ever: the connection is over.
+    /// The connection is closed and no more output follows.
     pub ended: bool,
 }
 
-/// See the module documentation.
-pub struct Manual {
+/// An engine whose I/O and clock are supplied by the caller.
+pub struct ManualDriver {
     engine: Engine,
-    lines: HashMap<u64, Line>,
+    conns: HashMap<u64, ConnState>,
     cids: HashMap<u32, u64>,
     ready: BTreeSet<u64>,
     touched: Vec<u32>,
@@ -59,12 +59,12 @@ pub struct Manual {
     now_ns: u64,
 }
 
-impl Manual {
-    /// An engine at time 1. Two with the same settings and seed do the same.
+impl ManualDriver {
+    /// Creates a driver at time 1. Behaviour is deterministic for given settings and seed.
     pub fn new(settings: Settings, seed: u64) -> Self {
         Self {
             engine: Engine::new(settings, seed),
-            lines: HashMap::new(),
+            conns: HashMap::new(),
             cids: HashMap::new(),
             ready: BTreeSet::new(),
             touched: Vec::new(),
@@ -74,62 +74,62 @@ impl Manual {
         }
     }
 
-    /// The core, for commands and questions. Call `settle` after a command.
+    /// Returns the core. Call `flush_pending` after changing it.
     pub fn engine(&mut self) -> &mut Engine {
         &mut self.engine
     }
 
-    /// A client id that was never used.
+    /// Allocates a client ID.
     pub fn next_cid(&mut self) -> u64 {
         self.next_cid += 1;
         self.next_cid - 1
     }
 
-    /// The time, as `tick` has last set it.
+    /// Returns the time last set by `tick`.
     pub fn now_ns(&self) -> u64 {
         self.now_ns
     }
 
-    /// Takes a connection on, as one that came through a door if it has an arrival. `greeting` is sent first.
-    pub fn open(&mut self, admission: Admission, arrival: Option<Arrival>, greeting: &[u8]) {
+    /// Opens a connection and sends `info`. With `arrival`, it is treated as accepted by a listener.
+    pub fn open(&mut self, admission: Admission, arrival: Option<AcceptInfo>, info: &[u8]) {
         let cid = admission.cid;
         let slot = match arrival {
-            Some(arrival) => self.engine.open_arrived(admission, arrival, greeting, self.now_ns),
+            Some(arrival) => self.engine.open_accepted(admission, arrival, info, self.now_ns),
             None => {
                 let slot = self.engine.open(admission, self.now_ns);
-                if !greeting.is_empty() {
-                    self.engine.send(slot, greeting);
+                if !info.is_empty() {
+                    self.engine.send(slot, info);
                 }
                 slot
             }
         };
-        let line = Line { slot, partial: Vec::new(), need: 1, rests_until_ns: None, finishing: false };
-        self.lines.insert(cid, line);
+        let state = ConnState { slot, partial: Vec::new(), need: 1, stalled_until_ns: None, finishing: false };
+        self.conns.insert(cid, state);
         self.cids.insert(slot, cid);
-        self.settle();
+        self.flush_pending();
     }
 
-    /// Input of a connection, in any pieces.
-    pub fn feed(&mut self, cid: u64, bytes: &[u8]) -> Fate {
-        let Some(line) = self.lines.get_mut(&cid).filter(|line| !line.finishing) else { return Fate::Gone };
-        line.partial.extend_from_slice(bytes);
-        self.go_on(cid)
+    /// Feeds input, which may be split at any byte.
+    pub fn feed(&mut self, cid: u64, bytes: &[u8]) -> FeedStatus {
+        let Some(state) = self.conns.get_mut(&cid).filter(|state| !state.finishing) else { return FeedStatus::Closed };
+        state.partial.extend_from_slice(bytes);
+        self.process_input(cid)
     }
 
-    /// Processes what a connection was fed, as far as it may.
-    fn go_on(&mut self, cid: u64) -> Fate {
-        let Some(line) = self.lines.get_mut(&cid) else { return Fate::Gone };
-        if self.engine.conn(line.slot).is_some_and(|conn| conn.paused()) {
-            return Fate::Waits;
+    /// Processes buffered input unless the connection is paused.
+    fn process_input(&mut self, cid: u64) -> FeedStatus {
+        let Some(state) = self.conns.get_mut(&cid) else { return FeedStatus::Closed };
+        if self.engine.conn(state.slot).is_some_and(|conn| conn.paused()) {
+            return FeedStatus::AwaitingAuth;
         }
-        if let Some(until) = line.rests_until_ns {
-            return Fate::Rests(until);
+        if let Some(until) = state.stalled_until_ns {
+            return FeedStatus::StalledUntil(until);
         }
-        if line.partial.len() < line.need {
-            return Fate::Processed;
+        if state.partial.len() < state.need {
+            return FeedStatus::Processed;
         }
-        let slot = line.slot;
-        let input = std::mem::take(&mut line.partial);
+        let slot = state.slot;
+        let input = std::mem::take(&mut state.partial);
         let (mut at, mut need, mut stall) = (0, 1, false);
         while at < input.len() {
             let fed = self.engine.feed(slot, &input, at, self.now_ns);
@@ -142,72 +142,72 @@ impl Manual {
             }
         }
         let paused = self.engine.conn(slot).is_some_and(|conn| conn.paused());
-        let Some(line) = self.lines.get_mut(&cid).filter(|line| !line.finishing) else { return Fate::Gone };
-        line.partial = input.get(at..).unwrap_or(&[]).to_vec();
-        line.need = need;
+        let Some(state) = self.conns.get_mut(&cid).filter(|state| !state.finishing) else { return FeedStatus::Closed };
+        state.partial = input.get(at..).unwrap_or(&[]).to_vec();
+        state.need = need;
         if paused {
-            return Fate::Waits;
+            return FeedStatus::AwaitingAuth;
         }
         if stall {
-            let until = self.now_ns + rest_ns(input.len());
-            line.rests_until_ns = Some(until);
-            self.engine.stalled(slot);
+            let until = self.now_ns + stall_ns(input.len());
+            state.stalled_until_ns = Some(until);
+            self.engine.record_stall(slot);
             self.timers.push(Reverse((until, cid)));
-            return Fate::Rests(until);
+            return FeedStatus::StalledUntil(until);
         }
-        Fate::Processed
+        FeedStatus::Processed
     }
 
-    /// Takes output of a connection, at most so many bytes; what is not taken waits as before a full socket.
-    pub fn take_output(&mut self, cid: u64, at_most: usize) -> Taken {
-        let Some(slot) = self.lines.get(&cid).map(|line| line.slot) else {
-            return Taken { bytes: Vec::new(), ended: true };
+    /// Takes up to `max_bytes` of output. The remainder counts as blocked on a full socket.
+    pub fn take_output(&mut self, cid: u64, max_bytes: usize) -> Output {
+        let Some(slot) = self.conns.get(&cid).map(|state| state.slot) else {
+            return Output { bytes: Vec::new(), ended: true };
         };
         let mut bytes = Vec::new();
         if let Some(conn) = self.engine.conn(slot) {
             conn.out().chunks(&[], |part| {
-                let room = at_most - bytes.len();
-                bytes.extend_from_slice(part.get(..room).unwrap_or(part));
-                bytes.len() < at_most
+                let capacity = max_bytes - bytes.len();
+                bytes.extend_from_slice(part.get(..capacity).unwrap_or(part));
+                bytes.len() < max_bytes
             });
         }
-        self.engine.wrote(slot, bytes.len());
+        self.engine.record_written(slot, bytes.len());
         self.flush(slot, &[]);
         self.ready.remove(&cid);
         if self.engine.conn(slot).is_some_and(|conn| !conn.out().is_empty()) {
             self.ready.insert(cid);
         }
-        Taken { bytes, ended: !self.lines.contains_key(&cid) }
+        Output { bytes, ended: !self.conns.contains_key(&cid) }
     }
 
-    /// Connections that have output, or that have ended since they were last taken from.
+    /// Returns the connections that have output or have closed since their last `take_output`.
     pub fn ready(&self) -> Vec<u64> {
         self.ready.iter().copied().collect()
     }
 
-    /// The peer of a connection went away.
-    pub fn lost(&mut self, cid: u64, reason: CloseReason, detail: &str) {
-        if let Some(slot) = self.lines.get(&cid).map(|line| line.slot) {
-            self.engine.lost(slot, reason, detail);
+    /// Reports that the peer disconnected.
+    pub fn connection_lost(&mut self, cid: u64, reason: CloseReason, detail: &str) {
+        if let Some(slot) = self.conns.get(&cid).map(|state| state.slot) {
+            self.engine.connection_lost(slot, reason, detail);
             self.end(cid, slot);
-            self.settle();
+            self.flush_pending();
         }
     }
 
-    /// Answers a connection's CONNECT; it goes on with what it was fed meanwhile.
+    /// Applies the result of a CONNECT and processes the input buffered meanwhile.
     pub fn readmit(&mut self, admission: Admission) {
         let cid = admission.cid;
         self.engine.readmit(cid, admission, self.now_ns);
-        self.settle();
-        self.go_on(cid);
+        self.flush_pending();
+        self.process_input(cid);
     }
 
-    /// Sees to what a command to the core left to do.
-    pub fn settle(&mut self) {
+    /// Flushes the output produced by direct calls to the core.
+    pub fn flush_pending(&mut self) {
         self.flush_all(&[]);
     }
 
-    /// Lets time pass up to `now_ns` and does what is due by then.
+    /// Advances the clock to `now_ns` and fires due timers.
     pub fn tick(&mut self, now_ns: u64) {
         self.now_ns = self.now_ns.max(now_ns);
         while let Some(&Reverse((due, cid))) = self.timers.peek() {
@@ -215,19 +215,19 @@ impl Manual {
                 break;
             }
             self.timers.pop();
-            let Some(line) = self.lines.get_mut(&cid) else { continue };
-            if line.finishing {
-                let slot = line.slot;
+            let Some(state) = self.conns.get_mut(&cid) else { continue };
+            if state.finishing {
+                let slot = state.slot;
                 self.end(cid, slot);
-            } else if line.rests_until_ns.take().is_some() {
-                self.go_on(cid);
+            } else if state.stalled_until_ns.take().is_some() {
+                self.process_input(cid);
             }
         }
         self.engine.tick(self.now_ns);
-        self.settle();
+        self.flush_pending();
     }
 
-    /// When `tick` has something to do next.
+    /// Returns the time of the next timer.
     pub fn next_due_ns(&self) -> Option<u64> {
         let own = self.timers.peek().map(|Reverse((due, _))| *due);
         [own, self.engine.next_due_ns()].into_iter().flatten().min()
@@ -235,8 +235,8 @@ impl Manual {
 
     fn flush_all(&mut self, input: &[u8]) {
         let mut touched = std::mem::take(&mut self.touched);
-        while self.engine.has_touched() {
-            self.engine.take_touched(&mut touched);
+        while self.engine.has_dirty() {
+            self.engine.take_dirty(&mut touched);
             for &slot in &touched {
                 self.flush(slot, input);
             }
@@ -244,7 +244,7 @@ impl Manual {
         self.touched = touched;
     }
 
-    /// Tells the core that a socket is full, or empty when everything was taken.
+    /// Reports the end of a flush to the core. Any remaining output counts as blocked.
     fn flush(&mut self, slot: u32, input: &[u8]) {
         let Some(&cid) = self.cids.get(&slot) else { return };
         self.ready.insert(cid);
@@ -254,17 +254,17 @@ impl Manual {
         let slow = matches!(reason, CloseReason::SlowConsumerPendingBytes | CloseReason::SlowConsumerWriteDeadline);
         if slow || conn.out().is_empty() {
             self.end(cid, slot);
-        } else if let Some(line) = self.lines.get_mut(&cid).filter(|line| !line.finishing) {
-            line.finishing = true;
-            line.partial = Vec::new();
-            self.timers.push(Reverse((self.now_ns + FINISH_NS, cid)));
+        } else if let Some(state) = self.conns.get_mut(&cid).filter(|state| !state.finishing) {
+            state.finishing = true;
+            state.partial = Vec::new();
+            self.timers.push(Reverse((self.now_ns + CLOSE_FLUSH_NS, cid)));
         }
     }
 
     fn end(&mut self, cid: u64, slot: u32) {
-        self.lines.remove(&cid);
+        self.conns.remove(&cid);
         self.cids.remove(&slot);
-        self.engine.forget(slot);
+        self.engine.remove_conn(slot);
         self.ready.insert(cid);
     }
 }
@@ -272,16 +272,17 @@ impl Manual {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use natsfleet_core::conn::Wishes;
+    use natsfleet_core::conn::ConnectOptions;
     use natsfleet_core::event::Event;
 
     fn admission(cid: u64) -> Admission {
-        let wishes = Wishes { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
-        Admission { cid, wishes, payload_max: 1 << 20, ..Admission::default() }
+        let options =
+            ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
+        Admission { cid, options, payload_max: 1 << 20, ..Admission::default() }
     }
 
-    fn manual(settings: Settings) -> (Manual, u64, u64) {
-        let mut manual = Manual::new(settings, 1);
+    fn manual(settings: Settings) -> (ManualDriver, u64, u64) {
+        let mut manual = ManualDriver::new(settings, 1);
         manual.engine().install_account(0, None);
         let (a, b) = (manual.next_cid(), manual.next_cid());
         manual.open(admission(a), None, b"INFO {}\r\n");
@@ -289,75 +290,75 @@ mod tests {
         (manual, a, b)
     }
 
-    fn all(manual: &mut Manual, cid: u64) -> Vec<u8> {
+    fn take_all(manual: &mut ManualDriver, cid: u64) -> Vec<u8> {
         manual.take_output(cid, usize::MAX).bytes
     }
 
     #[test]
-    fn a_message_goes_from_one_to_the_other_in_pieces() {
+    fn message_is_delivered_in_fragments() {
         let (mut manual, a, b) = manual(Settings::default());
         assert_eq!(manual.ready(), [a]);
-        assert_eq!(all(&mut manual, a), b"INFO {}\r\n");
-        assert_eq!(manual.feed(a, b"SUB x 1\r\nPI"), Fate::Processed);
-        assert_eq!(manual.feed(b, b"PUB x 2000\r\n"), Fate::Processed);
-        assert_eq!(manual.feed(b, &[b'y'; 1500]), Fate::Processed);
+        assert_eq!(take_all(&mut manual, a), b"INFO {}\r\n");
+        assert_eq!(manual.feed(a, b"SUB x 1\r\nPI"), FeedStatus::Processed);
+        assert_eq!(manual.feed(b, b"PUB x 2000\r\n"), FeedStatus::Processed);
+        assert_eq!(manual.feed(b, &[b'y'; 1500]), FeedStatus::Processed);
         assert!(manual.ready().is_empty());
-        assert_eq!(manual.feed(b, &[[b'y'; 500].as_slice(), b"\r\n"].concat()), Fate::Processed);
+        assert_eq!(manual.feed(b, &[[b'y'; 500].as_slice(), b"\r\n"].concat()), FeedStatus::Processed);
         assert_eq!(manual.ready(), [a]);
         assert_eq!(manual.take_output(a, 10).bytes, b"MSG x 1 20");
         assert_eq!(manual.ready(), [a]);
-        assert_eq!(all(&mut manual, a), [b"00\r\n".as_slice(), &[b'y'; 2000], b"\r\n"].concat());
+        assert_eq!(take_all(&mut manual, a), [b"00\r\n".as_slice(), &[b'y'; 2000], b"\r\n"].concat());
         assert!(manual.ready().is_empty());
-        assert_eq!(manual.engine().totals().stuck_bytes, 0);
+        assert_eq!(manual.engine().totals().backlog_bytes, 0);
     }
 
     #[test]
-    fn the_last_words_of_a_closed_connection_can_be_taken_for_a_while() {
+    fn final_output_is_available_until_close_timeout() {
         let (mut manual, a, b) = manual(Settings::default());
-        assert_eq!(manual.feed(b, b"NONSENSE\r\n"), Fate::Gone);
-        assert_eq!(manual.feed(b, b"PING\r\n"), Fate::Gone);
-        assert_eq!(manual.take_output(b, 5), Taken { bytes: b"-ERR ".to_vec(), ended: false });
+        assert_eq!(manual.feed(b, b"NONSENSE\r\n"), FeedStatus::Closed);
+        assert_eq!(manual.feed(b, b"PING\r\n"), FeedStatus::Closed);
+        assert_eq!(manual.take_output(b, 5), Output { bytes: b"-ERR ".to_vec(), ended: false });
         let rest = b"'Unknown Protocol Operation'\r\n".to_vec();
-        assert_eq!(manual.take_output(b, 500), Taken { bytes: rest, ended: true });
+        assert_eq!(manual.take_output(b, 500), Output { bytes: rest, ended: true });
         manual.feed(a, b"NONSENSE\r\n");
-        manual.tick(1 + FINISH_NS);
-        assert_eq!(manual.take_output(a, 500), Taken { bytes: Vec::new(), ended: true });
+        manual.tick(1 + CLOSE_FLUSH_NS);
+        assert_eq!(manual.take_output(a, 500), Output { bytes: Vec::new(), ended: true });
         assert_eq!(manual.engine().totals().conns, 0);
     }
 
     #[test]
-    fn who_never_takes_is_cut_by_size_and_by_time() {
+    fn slow_consumer_is_closed_by_size_and_deadline() {
         let settings = Settings { pending_max: 1000, ..Settings::default() };
         let (mut manual, a, b) = manual(settings.clone());
         manual.feed(a, b"SUB x 1\r\n");
         manual.feed(b, b"SUB x 1\r\n");
-        assert_eq!(manual.feed(b, b"PUB x 10\r\n0123456789\r\n"), Fate::Processed);
+        assert_eq!(manual.feed(b, b"PUB x 10\r\n0123456789\r\n"), FeedStatus::Processed);
         let deadline = 1 + settings.write_deadline_ns;
         assert_eq!(manual.next_due_ns(), Some(deadline));
-        all(&mut manual, b);
+        take_all(&mut manual, b);
         manual.tick(deadline);
-        let gone = Taken { bytes: Vec::new(), ended: true };
+        let gone = Output { bytes: Vec::new(), ended: true };
         assert_eq!(manual.take_output(a, 9), gone);
         let big = [b"PUB x 990\r\n".as_slice(), &[0; 990], b"\r\n"].concat();
-        assert_eq!(manual.feed(b, &big), Fate::Gone);
+        assert_eq!(manual.feed(b, &big), FeedStatus::Closed);
         assert_eq!(manual.take_output(b, 9), gone);
         assert_eq!(manual.engine().totals().slow_consumers, 2);
     }
 
     #[test]
-    fn input_waits_for_the_answer_to_connect_and_for_slow_receivers() {
+    fn input_pauses_for_connect_and_slow_receivers() {
         let (mut manual, a, b) = manual(Settings { pending_max: 100_000, ..Settings::default() });
-        assert_eq!(manual.feed(a, b"CONNECT {}\r\nSUB x 1\r\nPI"), Fate::Waits);
-        assert_eq!(manual.feed(a, b"NG\r\n"), Fate::Waits);
+        assert_eq!(manual.feed(a, b"CONNECT {}\r\nSUB x 1\r\nPI"), FeedStatus::AwaitingAuth);
+        assert_eq!(manual.feed(a, b"NG\r\n"), FeedStatus::AwaitingAuth);
         assert!(matches!(manual.engine().events().pop(), Some(Event::Connect { cid, .. }) if cid == a));
         manual.readmit(admission(a));
-        assert_eq!(all(&mut manual, a), b"INFO {}\r\nPONG\r\n");
+        assert_eq!(take_all(&mut manual, a), b"INFO {}\r\nPONG\r\n");
         let message = [b"PUB x 40000\r\n".as_slice(), &[b'x'; 40_000], b"\r\n"].concat();
-        assert_eq!(manual.feed(b, &message), Fate::Processed);
-        let Fate::Rests(until) = manual.feed(b, &message) else { panic!("no rest") };
-        assert_eq!(manual.feed(b, b"PUB x 1\r\ny\r\n"), Fate::Rests(until));
-        assert_eq!(all(&mut manual, a).len(), 2 * (b"MSG x 1 40000\r\n\r\n".len() + 40_000));
+        assert_eq!(manual.feed(b, &message), FeedStatus::Processed);
+        let FeedStatus::StalledUntil(until) = manual.feed(b, &message) else { panic!("expected a stall") };
+        assert_eq!(manual.feed(b, b"PUB x 1\r\ny\r\n"), FeedStatus::StalledUntil(until));
+        assert_eq!(take_all(&mut manual, a).len(), 2 * (b"MSG x 1 40000\r\n\r\n".len() + 40_000));
         manual.tick(until);
-        assert_eq!(all(&mut manual, a), b"MSG x 1 1\r\ny\r\n");
+        assert_eq!(take_all(&mut manual, a), b"MSG x 1 1\r\ny\r\n");
     }
 }

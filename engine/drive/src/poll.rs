@@ -1,10 +1,10 @@
-//! The few system calls that forwarding needs. All `unsafe` of the drive is here and says why it is sound.
+//! Wrappers for the system calls of the forwarding path: epoll, eventfd, sockets and scheduling.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// Most chunks that one write gathers (the kernel's limit).
+/// Maximum number of chunks in one vectored write (`IOV_MAX`).
 pub const CHUNKS_MAX: usize = 1024;
 
 fn check(result: libc::c_int) -> io::Result<libc::c_int> {
@@ -15,25 +15,25 @@ fn check(result: libc::c_int) -> io::Result<libc::c_int> {
     }
 }
 
-/// An epoll instance whose entries carry a number.
+/// An epoll instance whose registrations are identified by tokens.
 pub struct Poll {
     fd: OwnedFd,
     events: Vec<libc::epoll_event>,
 }
 
-/// One readiness report.
+/// A readiness event.
 #[derive(Debug, Clone, Copy)]
-pub struct Ready {
-    /// The number that the descriptor was registered with.
+pub struct Readiness {
+    /// The token that the descriptor was registered with.
     pub token: u64,
-    /// There is something to read, or the peer is gone.
+    /// Input is available, or the peer hung up.
     pub readable: bool,
-    /// There is room to write.
+    /// A write would not block.
     pub writable: bool,
 }
 
 impl Poll {
-    /// An empty instance that reports at most `batch` descriptors at a time.
+    /// Creates an instance that returns at most `batch` events per wait.
     pub fn new(batch: usize) -> io::Result<Self> {
         // SAFETY: takes no pointers; the returned descriptor is ours alone.
         let fd = unsafe { OwnedFd::from_raw_fd(check(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) };
@@ -57,33 +57,33 @@ impl Poll {
         check(unsafe { libc::epoll_ctl(self.fd.as_raw_fd(), op, fd, &mut event) }).map(drop)
     }
 
-    /// Starts watching for nothing but the peer's end of the stream.
-    pub fn add_for_end(&self, fd: RawFd, token: u64) -> io::Result<()> {
+    /// Registers a descriptor for peer hang-up only.
+    pub fn add_for_hangup(&self, fd: RawFd, token: u64) -> io::Result<()> {
         self.control_events(libc::EPOLL_CTL_ADD, fd, token, libc::EPOLLRDHUP)
     }
 
-    /// From now on watches for nothing but the peer's end of the stream.
-    pub fn change_for_end(&self, fd: RawFd, token: u64) -> io::Result<()> {
+    /// Restricts a registration to peer hang-up.
+    pub fn modify_for_hangup(&self, fd: RawFd, token: u64) -> io::Result<()> {
         self.control_events(libc::EPOLL_CTL_MOD, fd, token, libc::EPOLLRDHUP)
     }
 
-    /// Starts watching a descriptor.
+    /// Registers a descriptor.
     pub fn add(&self, fd: RawFd, token: u64, read: bool, write: bool) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_ADD, fd, token, read, write)
     }
 
-    /// Changes what is watched for.
-    pub fn change(&self, fd: RawFd, token: u64, read: bool, write: bool) -> io::Result<()> {
+    /// Changes the events that a descriptor is registered for.
+    pub fn modify(&self, fd: RawFd, token: u64, read: bool, write: bool) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_MOD, fd, token, read, write)
     }
 
-    /// Stops watching.
+    /// Deregisters a descriptor.
     pub fn remove(&self, fd: RawFd) -> io::Result<()> {
         self.control(libc::EPOLL_CTL_DEL, fd, 0, false, false)
     }
 
-    /// Waits until something is ready or `timeout_ns` is over (`None` waits for ever) and returns the reports.
-    pub fn wait(&mut self, timeout_ns: Option<u64>, into: &mut Vec<Ready>) -> io::Result<()> {
+    /// Waits up to `timeout_ns` (indefinitely for `None`) and stores the events in `into`.
+    pub fn wait(&mut self, timeout_ns: Option<u64>, into: &mut Vec<Readiness>) -> io::Result<()> {
         into.clear();
         let timeout = match timeout_ns {
             None => -1,
@@ -100,7 +100,7 @@ impl Poll {
         };
         into.extend(self.events.iter().take(count).map(|event| {
             let flags = event.events as libc::c_int;
-            Ready {
+            Readiness {
                 token: event.u64,
                 readable: flags & (libc::EPOLLIN | libc::EPOLLRDHUP | libc::EPOLLHUP | libc::EPOLLERR) != 0,
                 writable: flags & (libc::EPOLLOUT | libc::EPOLLHUP | libc::EPOLLERR) != 0,
@@ -110,37 +110,37 @@ impl Poll {
     }
 }
 
-/// A counter that wakes a poller.
-pub struct Wake(OwnedFd);
+/// An eventfd that wakes a polling thread.
+pub struct Waker(OwnedFd);
 
-impl Wake {
-    /// A wake-up that is not raised.
+impl Waker {
+    /// Creates an unsignalled waker.
     pub fn new() -> io::Result<Self> {
         // SAFETY: takes no pointers; the returned descriptor is ours alone.
         Ok(Self(unsafe { OwnedFd::from_raw_fd(check(libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK))?) }))
     }
 
-    /// The descriptor that becomes readable.
+    /// Returns the descriptor to poll.
     pub fn fd(&self) -> RawFd {
         self.0.as_raw_fd()
     }
 
-    /// Raises it. A full counter is raised already.
-    pub fn raise(&self) {
+    /// Signals the eventfd. Overflow is ignored, because a full counter is already signalled.
+    pub fn wake(&self) {
         let one = 1u64.to_ne_bytes();
         // SAFETY: writes eight bytes from an array of eight.
         unsafe { libc::write(self.fd(), one.as_ptr().cast(), one.len()) };
     }
 
-    /// Lowers it.
-    pub fn lower(&self) {
+    /// Clears the signal.
+    pub fn reset(&self) {
         let mut count = [0u8; 8];
         // SAFETY: reads eight bytes into an array of eight.
         unsafe { libc::read(self.fd(), count.as_mut_ptr().cast(), count.len()) };
     }
 }
 
-/// Reads into `into`; `Ok(0)` is the end of the stream.
+/// Reads without blocking. `Ok(0)` means EOF.
 pub fn receive(fd: RawFd, into: &mut [u8]) -> io::Result<usize> {
     // SAFETY: the kernel writes at most `into.len()` bytes into a slice of that length.
     let count = unsafe { libc::recv(fd, into.as_mut_ptr().cast(), into.len(), libc::MSG_DONTWAIT) };
@@ -151,7 +151,7 @@ pub fn receive(fd: RawFd, into: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// Throws away up to `scratch.len()` bytes; `Ok(0)` is the end of the stream. TCP does it without copying them.
+/// Discards up to `scratch.len()` bytes of input, without copying on TCP. `Ok(0)` means EOF.
 pub fn discard(fd: RawFd, scratch: &mut [u8]) -> io::Result<usize> {
     let flags = libc::MSG_DONTWAIT | libc::MSG_TRUNC;
     // SAFETY: whatever the kernel writes, it is at most `scratch.len()` bytes into a slice of that length.
@@ -163,25 +163,25 @@ pub fn discard(fd: RawFd, scratch: &mut [u8]) -> io::Result<usize> {
     }
 }
 
-/// A list of chunks for one gathering write.
+/// The chunks of one vectored write.
 #[derive(Default)]
-pub struct Gather {
+pub struct IoVecs {
     parts: Vec<libc::iovec>,
     bytes: usize,
 }
 
-// SAFETY: the pointers are only followed by `send`, whose caller vouches for them; a list that moves to another thread
-// between two uses is empty or will be cleared first.
-unsafe impl Send for Gather {}
+// SAFETY: only `send` dereferences the pointers, and its caller guarantees that they are valid. A list that moves to
+// another thread is empty or is cleared before its next use.
+unsafe impl Send for IoVecs {}
 
-impl Gather {
-    /// Forgets all chunks.
+impl IoVecs {
+    /// Removes all chunks.
     pub fn clear(&mut self) {
         self.parts.clear();
         self.bytes = 0;
     }
 
-    /// Adds a chunk; false when no more fit. The caller keeps `part` alive until `send`.
+    /// Adds a chunk and returns false once the list is full. The caller must keep `part` alive until `send`.
     pub fn push(&mut self, part: &[u8]) -> bool {
         if !part.is_empty() {
             self.parts.push(libc::iovec { iov_base: part.as_ptr() as *mut libc::c_void, iov_len: part.len() });
@@ -190,7 +190,7 @@ impl Gather {
         self.parts.len() < CHUNKS_MAX
     }
 
-    /// Bytes of all chunks.
+    /// Returns the total length of the chunks.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -204,7 +204,7 @@ impl Gather {
         let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
         message.msg_iov = self.parts.as_ptr() as *mut libc::iovec;
         message.msg_iovlen = self.parts.len();
-        // SAFETY: the iovec array and, by the caller's promise, what it points to are alive; the kernel only reads them.
+        // SAFETY: the iovec array is alive, the caller guarantees that its buffers are, and the kernel only reads them.
         let count = unsafe { libc::sendmsg(fd, &message, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL) };
         if count < 0 {
             Err(io::Error::last_os_error())
@@ -214,13 +214,13 @@ impl Gather {
     }
 }
 
-/// Ends our side of the stream; the peer can still be heard.
-pub fn shut_write(fd: RawFd) {
+/// Shuts down the write side of a socket.
+pub fn shutdown_write(fd: RawFd) {
     // SAFETY: takes no pointers.
     unsafe { libc::shutdown(fd, libc::SHUT_WR) };
 }
 
-/// Small writes leave at once.
+/// Sets `TCP_NODELAY`.
 pub fn set_no_delay(fd: RawFd) {
     let on: libc::c_int = 1;
     // SAFETY: the option value is a c_int that lives for the call. Fails harmlessly on sockets that are not TCP.
@@ -235,7 +235,7 @@ pub fn set_no_delay(fd: RawFd) {
     };
 }
 
-/// The next connection that waits at a listening socket, non-blocking and closed on exec.
+/// Accepts a connection as a non-blocking, close-on-exec socket.
 pub fn accept(fd: RawFd) -> io::Result<(OwnedFd, SocketAddr)> {
     // SAFETY: an all-zero sockaddr_storage is a valid empty one.
     let mut address: libc::sockaddr_storage = unsafe { std::mem::zeroed() };
@@ -267,7 +267,7 @@ fn socket_address(address: &libc::sockaddr_storage) -> SocketAddr {
     }
 }
 
-/// Bytes that nobody can predict.
+/// Returns cryptographically secure random bytes.
 pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // SAFETY: the kernel writes at most N bytes into an array of N; up to 256 bytes it never writes fewer.
@@ -275,10 +275,10 @@ pub fn random_bytes<const N: usize>() -> [u8; N] {
     bytes
 }
 
-/// The slice of processor time that the calling thread asks for.
+/// The time slice requested from the scheduler.
 const SLICE_NS: u64 = 100_000;
 
-/// `struct sched_attr` as of its first version.
+/// The first version of `struct sched_attr`.
 #[repr(C)]
 struct SchedAttr {
     size: u32,
@@ -291,9 +291,9 @@ struct SchedAttr {
     period: u64,
 }
 
-/// Asks the scheduler for short slices: the thread gets no more time than others, but gets it sooner when it wakes up.
-/// Kernels before 6.12 have no such thing and ignore it.
-pub fn ask_for_short_slices() {
+/// Requests a short time slice, which lowers wake-up latency without increasing the thread's CPU share. Kernels before
+/// 6.12 ignore the request.
+pub fn request_short_time_slice() {
     let mut attr =
         SchedAttr { size: 48, policy: 0, flags: 0, nice: 0, priority: 0, runtime: 0, deadline: 0, period: 0 };
     let size = attr.size;

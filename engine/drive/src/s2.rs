@@ -1,68 +1,68 @@
-//! The S2 layer of one connection to another server: what its reader kept, and how hard its writer works.
+//! The S2 compression layer of a connection between servers.
 //!
-//! The control plane drives the rest of the handshake through it, then it moves into the connection's [`Link`](crate::link::Link).
+//! The control plane uses it for the rest of the handshake. It then moves into the connection's `Layers`.
 
-use natsfleet_core::s2::{Effort, Pace, Packer, Reader, S2Error};
+use natsfleet_core::s2::{CompressionMode, Level, Reader, S2Error, Writer};
 
-/// What one read appends, give or take a chunk.
+/// Approximate output limit of one read. It may be exceeded by one chunk.
 const READ_BYTES: usize = 256 << 10;
 
-/// Both directions of one connection. Everything that is packed at a time is one complete stream.
+/// S2 state for both directions of a connection. Each compressed batch is a complete S2 stream.
 #[derive(Debug)]
 pub struct S2Session {
     reader: Reader,
-    pace: Pace,
-    effort: Effort,
-    /// Plain bytes that were read too far.
+    mode: CompressionMode,
+    level: Level,
+    /// Decompressed bytes that were pushed back.
     unread: Vec<u8>,
 }
 
 impl S2Session {
-    /// A session for a connection with this round trip time.
-    pub fn new(pace: Pace, rtt_ns: u64) -> Self {
-        let effort = pace.effort(rtt_ns);
-        Self { reader: Reader::default(), pace, effort, unread: Vec::new() }
+    /// Creates a session. `rtt_ns` selects the level in adaptive mode.
+    pub fn new(mode: CompressionMode, rtt_ns: u64) -> Self {
+        let level = mode.level(rtt_ns);
+        Self { reader: Reader::default(), mode, level, unread: Vec::new() }
     }
 
-    /// The effort at present.
-    pub fn effort(&self) -> Effort {
-        self.effort
+    /// Returns the current compression level.
+    pub fn level(&self) -> Level {
+        self.level
     }
 
-    /// Another round trip time was measured; 0 stands for none.
-    pub(crate) fn heed_round_trip(&mut self, rtt_ns: u64) {
-        if rtt_ns != 0 && self.pace.is_by_round_trip() {
-            self.effort = self.pace.effort(rtt_ns);
+    /// Adapts the level to a new RTT. Zero means not measured.
+    pub(crate) fn update_rtt(&mut self, rtt_ns: u64) {
+        if rtt_ns != 0 && self.mode.is_auto() {
+            self.level = self.mode.level(rtt_ns);
         }
     }
 
-    /// Works from now on as hard as this says; `rtt_ns` as in `new`.
-    pub(crate) fn set_pace(&mut self, pace: Pace, rtt_ns: u64) {
-        self.effort = pace.effort(rtt_ns);
-        self.pace = pace;
+    /// Changes the compression mode. `rtt_ns` is as in `new`.
+    pub(crate) fn set_mode(&mut self, mode: CompressionMode, rtt_ns: u64) {
+        self.level = mode.level(rtt_ns);
+        self.mode = mode;
     }
 
-    /// Takes input and appends what it stands for to `plain`; true when there is more, for another call with nothing.
+    /// Decompresses `input` into `plain`. Returns true if the caller should call again with empty input.
     pub fn read(&mut self, input: &[u8], plain: &mut Vec<u8>) -> Result<bool, S2Error> {
         if !self.unread.is_empty() {
             plain.append(&mut self.unread);
             self.unread = Vec::new();
         }
-        let enough = plain.len() + READ_BYTES;
-        self.reader.read(input, enough, plain)
+        let limit = plain.len() + READ_BYTES;
+        self.reader.read(input, limit, plain)
     }
 
-    /// Puts plain bytes back that were read too far: they are read first again.
+    /// Pushes decompressed bytes back, so that the next read returns them first.
     pub fn unread(&mut self, plain: &[u8]) {
         self.unread.splice(..0, plain.iter().copied());
     }
 
-    /// Appends a stream for the concatenation of `pieces`.
-    pub fn pack(&self, pieces: &[&[u8]], packer: &mut Packer, wire: &mut Vec<u8>) {
-        packer.pack(pieces, self.effort, wire);
+    /// Compresses the concatenation of `chunks` and appends it to `wire`.
+    pub fn compress(&self, chunks: &[&[u8]], compressor: &mut Writer, wire: &mut Vec<u8>) {
+        compressor.encode(chunks, self.level, wire);
     }
 
-    /// Whether a read without input would find something.
+    /// Returns true if buffered input remains.
     pub fn has_more(&self) -> bool {
         !self.unread.is_empty() || self.reader.has_more()
     }

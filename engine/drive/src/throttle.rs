@@ -5,22 +5,22 @@
 
 use natsfleet_core::role_link::{Throttled, THROTTLED_READ_BYTES};
 
-use crate::run::Run;
+use crate::event_loop::EventLoop;
 
 /// Longest pause of a client, and of a connection that many clients share (leafnode, gateway, nats-server route).
 const CLIENT_PAUSE_NS: u64 = 500_000_000;
 const SHARED_PAUSE_NS: u64 = 50_000_000;
 
-impl Run {
+impl EventLoop {
     /// Stops reading from a publisher.
     pub(crate) fn throttle(&mut self, slot: u32, sent: Throttled) {
         let longest_ns = if sent.is_shared { SHARED_PAUSE_NS } else { CLIENT_PAUSE_NS };
         let pause_ns = longest_ns * sent.bytes.min(THROTTLED_READ_BYTES) as u64 / THROTTLED_READ_BYTES as u64;
         let until_ns = self.now_ns + pause_ns;
-        let Some(io) = self.io(slot) else { return };
-        (io.resting, io.rests_until_ns) = (true, until_ns);
+        let Some(io) = self.socket(slot) else { return };
+        (io.read_paused, io.paused_until_ns) = (true, until_ns);
         self.throttled.insert(slot, until_ns);
-        self.watch(slot);
+        self.update_poll_interest(slot);
         self.set_timer(slot, pause_ns);
     }
 
@@ -30,7 +30,7 @@ impl Run {
             return;
         }
         for (slot, until_ns) in std::mem::take(&mut self.throttled) {
-            if self.io(slot).is_some_and(|io| io.resting && io.rests_until_ns == until_ns) {
+            if self.socket(slot).is_some_and(|io| io.read_paused && io.paused_until_ns == until_ns) {
                 self.resume(slot);
             }
         }

@@ -1,4 +1,4 @@
-//! The program and its libraries as they are mapped, with the tables that say how to unwind their functions.
+//! The mapped executable and libraries, and their unwind tables.
 
 use std::fs::File;
 use std::ops::Range;
@@ -10,30 +10,30 @@ use object::{Object, ObjectSection, ObjectSegment, ReadCache, ReadRef, SegmentFl
 
 const PAGE: u64 = 4096;
 
-/// One file whose code is mapped. An address minus `bias` is what the file calls it.
-pub struct Mapped {
-    /// Where its code is.
+/// A file with mapped code. Subtracting `bias` converts a runtime address to the file's own address.
+pub struct MappedFile {
+    /// Address range of the code.
     pub range: Range<u64>,
-    /// How far it was moved.
+    /// Load bias.
     pub bias: u64,
-    /// The file; the kernel's own page has a name in brackets.
+    /// The file path, or `[vdso]`.
     pub path: PathBuf,
 }
 
-/// How to unwind the functions of every file.
-pub type Tables = UnwinderNative<Vec<u8>, MayAllocateDuringUnwind>;
+/// The unwind tables of all mapped files.
+pub type UnwindTables = UnwinderNative<Vec<u8>, MayAllocateDuringUnwind>;
 
 type Section = Option<(Range<u64>, Vec<u8>)>;
 
-/// Reads what is mapped now: an unwinder for it, the files, and the end of the main thread's stack.
-pub fn read() -> io::Result<(Tables, Vec<Mapped>, usize)> {
-    let (mut unwinder, mut files, mut stack_end) = (Tables::new(), Vec::new(), 0);
+/// Reads the memory map. Returns an unwinder, the mapped files and the end of the main thread's stack.
+pub fn read() -> io::Result<(UnwindTables, Vec<MappedFile>, usize)> {
+    let (mut unwinder, mut files, mut stack_end) = (UnwindTables::new(), Vec::new(), 0);
     for line in fs::read_to_string("/proc/self/maps")?.lines() {
-        let Some((range, rights, offset, name)) = parse(line) else { continue };
+        let Some((range, permissions, offset, name)) = parse(line) else { continue };
         if name == "[stack]" {
             stack_end = range.end as usize;
         }
-        if !rights.contains('x') || name.is_empty() {
+        if !permissions.contains('x') || name.is_empty() {
             continue;
         }
         let module = if name == "[vdso]" {
@@ -44,23 +44,23 @@ pub fn read() -> io::Result<(Tables, Vec<Mapped>, usize)> {
         } else if let Ok(file) = File::open(name) {
             module(&ReadCache::new(file), name, &range, offset)
         } else {
-            None // replaced on disk since; its functions are unwound by frame pointers and have no names
+            None // replaced on disk: no symbols, frame pointer unwinding only
         };
         if let Some((module, bias)) = module {
             unwinder.add_module(module);
-            files.push(Mapped { range, bias, path: name.into() });
+            files.push(MappedFile { range, bias, path: name.into() });
         }
     }
     Ok((unwinder, files, stack_end))
 }
 
-/// A line of /proc/self/maps: the addresses, the rights, where in the file that is, and which.
+/// Parses a line of `/proc/self/maps` into address range, permissions, file offset and path.
 fn parse(line: &str) -> Option<(Range<u64>, &str, u64, &str)> {
-    let mut words = line.splitn(6, ' ');
-    let (from, to) = words.next()?.split_once('-')?;
+    let mut fields = line.splitn(6, ' ');
+    let (from, to) = fields.next()?.split_once('-')?;
     let range = u64::from_str_radix(from, 16).ok()?..u64::from_str_radix(to, 16).ok()?;
-    let (rights, offset) = (words.next()?, u64::from_str_radix(words.next()?, 16).ok()?);
-    Some((range, rights, offset, words.nth(2)?.trim_start()))
+    let (permissions, offset) = (fields.next()?, u64::from_str_radix(fields.next()?, 16).ok()?);
+    Some((range, permissions, offset, fields.nth(2)?.trim_start()))
 }
 
 fn module<'a>(data: impl ReadRef<'a>, name: &str, range: &Range<u64>, offset: u64) -> Option<(Module<Vec<u8>>, u64)> {
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_of_the_map_is_read_with_spaces_in_its_name() {
+    fn parses_path_with_spaces() {
         let line = "7f01-7f02 r-xp 00001000 08:01 131      /opt/my files/lib.so";
         assert_eq!(parse(line), Some((0x7f01..0x7f02, "r-xp", 0x1000, "/opt/my files/lib.so")));
         assert_eq!(parse("7f01-7f02 rw-p 00000000 00:00 0 "), Some((0x7f01..0x7f02, "rw-p", 0, "")));

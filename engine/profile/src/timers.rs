@@ -1,29 +1,29 @@
-//! A timer for each thread, which interrupts it after some CPU time of its own.
+//! Per-thread CPU timers that raise the profiling signal.
 
 use std::collections::HashMap;
 use std::{fs, io, mem, ptr};
 
 use crate::capture::SIGNAL;
 
-/// Between two samples of a thread that is busy.
+/// CPU time between two samples of a thread.
 pub const PERIOD_NS: i64 = 10_000_000;
-/// More threads than this are not looked at.
+/// Maximum number of sampled threads.
 const THREADS_MAX: usize = 256;
 
-/// The timers of a session; they go with it.
+/// A session's timers, which are deleted on drop.
 #[derive(Default)]
 pub struct Timers {
     by_thread: HashMap<i32, libc::timer_t>,
 }
 
-// SAFETY: a timer's id is a number of the process, not memory of a thread.
+// SAFETY: a timer ID is a process-wide handle, not a pointer to thread-local memory.
 unsafe impl Send for Timers {}
 // SAFETY: as above, and nothing here changes through a shared reference.
 unsafe impl Sync for Timers {}
 
 impl Timers {
-    /// Gives a timer to every thread that has none yet.
-    pub fn follow(&mut self) -> io::Result<()> {
+    /// Starts a timer for every thread that has none.
+    pub fn add_new_threads(&mut self) -> io::Result<()> {
         for thread in threads()? {
             if self.by_thread.len() < THREADS_MAX && !self.by_thread.contains_key(&thread) {
                 // A thread may have ended meanwhile.
@@ -39,7 +39,7 @@ impl Timers {
 impl Drop for Timers {
     fn drop(&mut self) {
         for timer in self.by_thread.values() {
-            // SAFETY: each of them was created here and is deleted once.
+            // SAFETY: each timer was created here and is deleted once.
             unsafe { libc::timer_delete(*timer) };
         }
     }
@@ -52,7 +52,7 @@ pub fn threads() -> io::Result<Vec<i32>> {
 }
 
 fn start(thread: i32) -> Option<libc::timer_t> {
-    // The clock of a thread's CPU time, as the kernel numbers them: clock_getcpuclockid(3) does the same for processes.
+    // The kernel's clock ID encoding for a thread's CPU time; compare clock_getcpuclockid(3) for processes.
     let clock = (!thread << 3) | 0b110;
     // SAFETY: an all-zero sigevent is valid; the kernel reads it, and writes the id of the timer, during the call.
     let timer = unsafe {
@@ -64,8 +64,8 @@ fn start(thread: i32) -> Option<libc::timer_t> {
         (libc::timer_create(clock, &mut event, &mut timer) == 0).then_some(timer)?
     };
     let period = libc::timespec { tv_sec: 0, tv_nsec: PERIOD_NS };
-    let every = libc::itimerspec { it_interval: period, it_value: period };
+    let interval = libc::itimerspec { it_interval: period, it_value: period };
     // SAFETY: the timer exists, and the kernel only reads the period.
-    unsafe { libc::timer_settime(timer, 0, &every, ptr::null_mut()) };
+    unsafe { libc::timer_settime(timer, 0, &interval, ptr::null_mut()) };
     Some(timer)
 }

@@ -1,4 +1,4 @@
-//! Profiles of this very process.
+//! Profiles the test process itself.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,13 +7,13 @@ use std::thread;
 
 use natsfleet_profile::Session;
 
-/// Sessions are one at a time, tests are not.
-static TURN: Mutex<()> = Mutex::new(());
+/// Serializes the tests, because only one session can be open.
+static SESSION_LOCK: Mutex<()> = Mutex::new(());
 
 #[inline(never)]
-fn burns_time(enough: &AtomicBool) -> u64 {
+fn busy_loop(stop: &AtomicBool) -> u64 {
     let mut sum = 1u64;
-    while !enough.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         for n in 0..1000u64 {
             sum = black_box(sum.wrapping_mul(31).wrapping_add(n));
         }
@@ -22,18 +22,21 @@ fn burns_time(enough: &AtomicBool) -> u64 {
 }
 
 #[inline(never)]
-fn sleeps_well(enough: &AtomicBool) {
-    while !enough.load(Ordering::Relaxed) {
+fn park_loop(stop: &AtomicBool) {
+    while !stop.load(Ordering::Relaxed) {
         thread::park();
     }
 }
 
-fn saw(session: &Session, function: &str) -> Option<u64> {
-    let mut names = session.names();
+fn time_in(session: &Session, function: &str) -> Option<u64> {
+    let mut symbolizer = session.symbolizer();
     let times: Vec<u64> = session
         .samples()
         .filter(|(sample, ..)| {
-            sample.frames.iter().any(|&frame| names.at(frame).iter().any(|(name, ..)| name.contains(function)))
+            sample
+                .frames
+                .iter()
+                .any(|&frame| symbolizer.resolve(frame).iter().any(|(name, ..)| name.contains(function)))
         })
         .map(|(_, _, ns)| ns)
         .collect();
@@ -41,43 +44,43 @@ fn saw(session: &Session, function: &str) -> Option<u64> {
 }
 
 #[test]
-fn a_busy_thread_is_seen_with_its_function_and_its_time() {
-    let _turn = TURN.lock().unwrap_or_else(|held| held.into_inner());
-    let enough = Arc::new(AtomicBool::new(false));
+fn busy_thread_is_sampled() {
+    let _guard = SESSION_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let stop = Arc::new(AtomicBool::new(false));
     let busy = thread::spawn({
-        let enough = enough.clone();
-        move || burns_time(&enough)
+        let stop = stop.clone();
+        move || busy_loop(&stop)
     });
-    // SAFETY: there is no function to call.
+    // SAFETY: no hook is passed.
     let mut session = unsafe { Session::start(None) }.unwrap().unwrap();
     // SAFETY: as above.
-    assert!(unsafe { Session::start(None) }.unwrap().is_none(), "one at a time");
-    while session.harvest().unwrap() < 5 {
+    assert!(unsafe { Session::start(None) }.unwrap().is_none(), "a second session must be rejected");
+    while session.collect().unwrap() < 5 {
         thread::yield_now();
     }
-    assert!(saw(&session, "burns_time").unwrap() >= 20_000_000);
-    enough.store(true, Ordering::Relaxed);
+    assert!(time_in(&session, "busy_loop").unwrap() >= 20_000_000);
+    stop.store(true, Ordering::Relaxed);
     busy.join().unwrap();
 }
 
 #[test]
-fn a_look_at_everybody_shows_who_sleeps() {
-    let _turn = TURN.lock().unwrap_or_else(|held| held.into_inner());
-    let enough = Arc::new(AtomicBool::new(false));
+fn sample_once_includes_sleeping_threads() {
+    let _guard = SESSION_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
+    let stop = Arc::new(AtomicBool::new(false));
     let asleep = thread::spawn({
-        let enough = enough.clone();
-        move || sleeps_well(&enough)
+        let stop = stop.clone();
+        move || park_loop(&stop)
     });
     loop {
-        let mut session = Session::look_once().unwrap().unwrap();
-        while session.harvest().unwrap() < 2 {
+        let mut session = Session::sample_once().unwrap().unwrap();
+        while session.collect().unwrap() < 2 {
             thread::yield_now();
         }
-        if saw(&session, "sleeps_well").is_some() {
+        if time_in(&session, "park_loop").is_some() {
             break;
         }
     }
-    enough.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     asleep.thread().unpark();
     asleep.join().unwrap();
 }

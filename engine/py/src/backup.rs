@@ -8,7 +8,7 @@ fn value_error(error: backup::Malformed) -> PyErr {
     PyValueError::new_err(error.0)
 }
 
-/// Reads the file store inside a backup of nats-server 2.10 to 2.14.
+/// Reads the file store inside a backup from nats-server 2.10 to 2.14.
 #[pyclass]
 struct FileStoreReader(backup::FileStoreReader);
 
@@ -46,7 +46,6 @@ fn join_entries(left: &[u8], right: &[u8]) -> [(usize, Vec<u8>); 2] {
     backup::join(left, right).map(|side| (side.consumed, side.matched))
 }
 
-/// Adds what is defined here to the module.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<FileStoreReader>()?;
     module.add_function(wrap_pyfunction!(summarize_entries, module)?)?;

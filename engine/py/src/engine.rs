@@ -3,24 +3,26 @@
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use natsfleet_core::conn::{Admission, Carried, Kind, LeafNode, OpenRule, Origins, Wishes};
+use natsfleet_core::conn::{
+    Admission, ConnKind, ConnectOptions, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts,
+};
 use natsfleet_core::engine::{Engine as Core, Settings};
 use natsfleet_core::errors::CloseReason;
-use natsfleet_core::watch::Watch;
-use natsfleet_core::ws::WsOptions;
+use natsfleet_core::timeouts::TimeoutOverrides;
+use natsfleet_core::websocket::WsOptions;
 use natsfleet_drive as drive;
-use natsfleet_drive::{Door, Forwarder, Gone, Link, Run};
+use natsfleet_drive::{EventLoop, Forwarder, Layers, ListenerConfig, StoppedError};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
-use crate::framing::WebsocketSession;
 use crate::imports::{self, Imports};
 use crate::mappings::Mappings;
-use crate::permit::Permit;
+use crate::permissions::CompiledPermissions;
 use crate::s2::S2Session;
 use crate::tls::{handed_over, TlsSession};
-use crate::{events, views, why};
+use crate::websocket::WebsocketSession;
+use crate::{events, explain, views};
 
 /// Owns the sockets and subscriptions of admitted connections.
 #[pyclass]
@@ -28,15 +30,15 @@ pub struct Engine {
     forwarder: Forwarder,
 }
 
-fn gone(_: Gone) -> PyErr {
-    PyRuntimeError::new_err("the forwarding thread is gone")
+fn stopped_error(_: StoppedError) -> PyErr {
+    PyRuntimeError::new_err("the forwarding thread has stopped")
 }
 
-pub(crate) fn reason(code: u8) -> PyResult<CloseReason> {
-    CloseReason::from_code(code).ok_or_else(|| PyValueError::new_err(format!("no close reason has the number {code}")))
+pub(crate) fn parse_close_reason(code: u8) -> PyResult<CloseReason> {
+    CloseReason::from_code(code).ok_or_else(|| PyValueError::new_err(format!("unknown close reason {code}")))
 }
 
-/// Limits for all connections, as keyword arguments from Python.
+/// Limits for all connections, extracted from a Python mapping.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
 pub(crate) struct Limits {
@@ -75,8 +77,8 @@ impl From<Limits> for Settings {
             trace_headers: l.trace_headers,
             trace_body_max: l.trace_body_max,
             no_stall: l.no_stall,
-            remember_routes: l.remember_routes,
-            report_details: l.report_details,
+            match_cache: l.remember_routes,
+            debug_events: l.report_details,
             conns_max: l.conns_max,
             routes: l.routes,
             gateways: l.gateways,
@@ -85,26 +87,26 @@ impl From<Limits> for Settings {
     }
 }
 
-/// What the other end of a connection is, by name.
-struct KindName(Kind);
+/// A connection kind, extracted from its name.
+struct KindName(ConnKind);
 
 impl<'py> FromPyObject<'_, 'py> for KindName {
     type Error = PyErr;
 
     fn extract(name: pyo3::Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         let name = name.extract::<&str>()?;
-        let kind = Kind::from_name(name);
-        kind.map(Self).ok_or_else(|| PyValueError::new_err(format!("no kind of connection is called {name:?}")))
+        let kind = ConnKind::from_name(name);
+        kind.map(Self).ok_or_else(|| PyValueError::new_err(format!("unknown connection kind {name:?}")))
     }
 }
 
-/// What admission decided, as a mapping from Python.
+/// Per-connection settings, extracted from a Python mapping.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
-pub(crate) struct Decided {
+pub(crate) struct HandoverArgs {
     cid: u64,
     account: u32,
-    permit: Option<Py<Permit>>,
+    permit: Option<Py<CompiledPermissions>>,
     verbose: bool,
     pedantic: bool,
     echo: bool,
@@ -113,7 +115,7 @@ pub(crate) struct Decided {
     payload_max: u64,
     subs_max: u32,
     ping_interval_ns: u64,
-    watch: WatchParts,
+    watch: TimeoutParts,
     first_pong_info: Vec<u8>,
     about: Vec<u8>,
     client_info: Option<ClientInfo>,
@@ -123,7 +125,7 @@ pub(crate) struct Decided {
     one_account: bool,
     connect_within_ns: Option<u64>,
     silent_ok: bool,
-    open_rule: Option<OpenRuleParts>,
+    open_rule: Option<NoAuthRuleParts>,
     leaf: (Vec<u8>, bool),
     origins: (bool, bool, bool),
     peer_hash: Vec<u8>,
@@ -139,35 +141,35 @@ pub(crate) fn client_info(parts: Option<ClientInfo>) -> Option<Arc<[Vec<u8>; 3]>
     parts.map(|(before_account, after_account, after_rtt)| Arc::new([before_account, after_account, after_rtt]))
 }
 
-/// `(info_before, info_after, about, headers)`
+/// `(info_before, info_after, metadata, headers)`
 #[derive(FromPyObject)]
-struct OpenRuleParts(Vec<u8>, Vec<u8>, Vec<u8>, bool);
+struct NoAuthRuleParts(Vec<u8>, Vec<u8>, Vec<u8>, bool);
 
-impl From<OpenRuleParts> for OpenRule {
-    fn from(parts: OpenRuleParts) -> Self {
-        let OpenRuleParts(before, after, about, headers) = parts;
-        Self { info: [before, after], about, headers }
+impl From<NoAuthRuleParts> for NoAuthRule {
+    fn from(parts: NoAuthRuleParts) -> Self {
+        let NoAuthRuleParts(before, after, about, headers) = parts;
+        Self { info: [before, after], metadata: about, headers }
     }
 }
 
-/// `(ping_max, write_deadline_ns with its text, write_retry)`
+/// `(ping_max, (write_deadline_ns, display_text), write_retry)`
 #[derive(FromPyObject)]
-struct WatchParts(Option<u32>, Option<(u64, String)>, Option<bool>);
+struct TimeoutParts(Option<u32>, Option<(u64, String)>, Option<bool>);
 
-impl From<WatchParts> for Watch {
-    fn from(parts: WatchParts) -> Self {
-        let WatchParts(ping_max, deadline, write_retry) = parts;
+impl From<TimeoutParts> for TimeoutOverrides {
+    fn from(parts: TimeoutParts) -> Self {
+        let TimeoutParts(ping_max, deadline, write_retry) = parts;
         Self { ping_max, write_deadline: deadline.map(|(ns, text)| (ns, text.into())), write_retry }
     }
 }
 
-impl From<Decided> for Admission {
-    fn from(d: Decided) -> Self {
+impl From<HandoverArgs> for Admission {
+    fn from(d: HandoverArgs) -> Self {
         Self {
             cid: d.cid,
             account: d.account,
-            permit: d.permit.map(|p| Arc::clone(&p.get().0)),
-            wishes: Wishes {
+            permissions: d.permit.map(|p| Arc::clone(&p.get().0)),
+            options: ConnectOptions {
                 verbose: d.verbose,
                 pedantic: d.pedantic,
                 echo: d.echo,
@@ -177,18 +179,26 @@ impl From<Decided> for Admission {
             payload_max: d.payload_max,
             subs_max: d.subs_max,
             ping_interval_ns: d.ping_interval_ns,
-            watch: d.watch.into(),
+            timeouts: d.watch.into(),
             first_pong_info: d.first_pong_info.into(),
-            about: d.about.into(),
+            metadata: d.about.into(),
             client_info: client_info(d.client_info),
             system: d.system,
             kind: d.kind.0,
-            carried: if d.one_account { Carried::Own } else { d.pool_slot.map_or(Carried::All, Carried::Slot) },
-            connect_within_ns: d.connect_within_ns,
-            silent_ok: d.silent_ok,
-            open_rule: d.open_rule.map(|rule| Arc::new(rule.into())),
-            leaf: LeafNode { cluster: d.leaf.0.into(), isolated: d.leaf.1 },
-            origins: Origins { named: d.origins.0, ended: d.origins.1, unnamed: d.origins.2 },
+            route_accounts: if d.one_account {
+                RouteAccounts::Pinned
+            } else {
+                d.pool_slot.map_or(RouteAccounts::All, RouteAccounts::Pooled)
+            },
+            auth_timeout_ns: d.connect_within_ns,
+            connect_optional: d.silent_ok,
+            no_auth_rule: d.open_rule.map(|config| Arc::new(config.into())),
+            leaf: LeafnodeInfo { cluster: d.leaf.0.into(), isolated: d.leaf.1 },
+            origin_support: OriginSupport {
+                clustered: d.origins.0,
+                on_unsubscribe: d.origins.1,
+                unclustered: d.origins.2,
+            },
             peer_hash: d.peer_hash.into(),
             interest_only: d.interest_only,
             jetstream: d.jetstream,
@@ -199,38 +209,41 @@ impl From<Decided> for Admission {
 
 /// `(compress, masked_input, frame_bytes_max, fragment_compressed, message_bytes_max)`
 #[derive(FromPyObject)]
-pub struct Websocket(bool, bool, Option<usize>, bool, usize);
+pub struct WebsocketArgs(bool, bool, Option<usize>, bool, usize);
 
-impl From<Websocket> for WsOptions {
-    fn from(w: Websocket) -> Self {
-        let Websocket(compress, masked_input, frame_bytes_max, fragment_compressed, message_bytes_max) = w;
+impl From<WebsocketArgs> for WsOptions {
+    fn from(w: WebsocketArgs) -> Self {
+        let WebsocketArgs(compress, masked_input, frame_bytes_max, fragment_compressed, message_bytes_max) = w;
         Self { compress, masked_input, frame_bytes_max, fragment_compressed, message_bytes_max }
     }
 }
 
 impl Engine {
-    /// Asks the forwarding thread; Python goes on meanwhile.
-    fn look<T: Send + 'static>(&self, py: Python<'_>, at: impl FnOnce(&mut Run) -> T + Send + 'static) -> PyResult<T> {
-        py.detach(|| self.forwarder.ask(at)).map_err(gone)
+    /// Runs a query on the forwarding thread with the GIL released.
+    fn query<T: Send + 'static>(
+        &self,
+        py: Python<'_>,
+        read: impl FnOnce(&mut EventLoop) -> T + Send + 'static,
+    ) -> PyResult<T> {
+        py.detach(|| self.forwarder.call(read)).map_err(stopped_error)
     }
 
-    /// The thread, for those who work beside it.
     pub(crate) fn forwarder(&self) -> &Forwarder {
         &self.forwarder
     }
 }
 
 /// `(account, subject, queue, tag)`
-type Wanted = (u32, Vec<u8>, Option<Vec<u8>>, u64);
+type StreamSubscription = (u32, Vec<u8>, Option<Vec<u8>>, u64);
 
 #[pymethods]
 impl Engine {
     #[new]
-    fn new(limits: Limits, seed: u64, crew: usize) -> PyResult<Self> {
-        Ok(Self { forwarder: Forwarder::start(limits.into(), seed, crew)? })
+    fn new(limits: Limits, seed: u64, io_threads: usize) -> PyResult<Self> {
+        Ok(Self { forwarder: Forwarder::start(limits.into(), seed, io_threads)? })
     }
 
-    /// The descriptor that becomes readable when there are events.
+    /// Returns a descriptor that is readable while events are pending.
     fn events_fd(&self) -> RawFd {
         self.forwarder.events_fd()
     }
@@ -240,100 +253,100 @@ impl Engine {
         self.forwarder.events(max).into_iter().map(|event| events::to_python(py, event)).collect()
     }
 
-    /// How many events were dropped because nobody took them.
+    /// Returns the number of events dropped because the queue was full.
     fn dropped_events(&self) -> u64 {
         self.forwarder.dropped_events()
     }
 
-    /// How many events wait to be taken.
-    fn waiting_events(&self) -> usize {
-        self.forwarder.waiting_events()
+    /// Returns the number of queued events.
+    fn pending_events(&self) -> usize {
+        self.forwarder.pending_events()
     }
 
     /// Replaces the limits.
     fn configure(&self, limits: Limits) {
         let settings = limits.into();
-        self.forwarder.tell(move |run| run.engine().set_settings(settings));
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_settings(settings));
     }
 
-    /// Makes an account known by its number, or replaces its mappings.
+    /// Creates an account or replaces its mappings.
     #[pyo3(signature = (number, mappings=None))]
     fn install_account(&self, number: u32, mappings: Option<Py<Mappings>>) {
         let mappings = mappings.map(|m| Arc::clone(&m.get().0));
-        self.forwarder.tell(move |run| run.engine().install_account(number, mappings));
+        self.forwarder.submit(move |event_loop| event_loop.engine().install_account(number, mappings));
     }
 
-    /// Gives an account the name by which other servers know it, and its place in the pool of connections to them.
+    /// Sets an account's name on server connections and its route pool slot.
     #[pyo3(signature = (number, name, system, slot))]
-    fn name_account(&self, number: u32, name: Vec<u8>, system: bool, slot: Option<u32>) {
-        self.forwarder.tell(move |run| {
-            run.engine().name_account(number, &name, system, slot);
+    fn register_account(&self, number: u32, name: Vec<u8>, system: bool, slot: Option<u32>) {
+        self.forwarder.submit(move |event_loop| {
+            event_loop.engine().register_account(number, &name, system, slot);
         });
     }
 
-    /// Forgets what another server told over this connection that it wants in an account.
-    fn forget_interest(&self, cid: u64, account: Vec<u8>) {
-        self.forwarder.tell(move |run| run.engine().forget_interest(cid, &account));
+    /// Removes the interest that a remote server registered in an account over this connection.
+    fn remove_remote_interest(&self, cid: u64, account: Vec<u8>) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().remove_remote_interest(cid, &account));
     }
 
-    /// What this server says to other clusters: the start of an INFO with a command, and of reply subjects.
-    fn name_gateway(&self, info: Vec<u8>, reply_start: Vec<u8>) {
-        self.forwarder.tell(move |run| run.engine().name_gateway(&info, &reply_start));
+    /// Sets the prefixes of gateway INFO commands and gateway reply subjects.
+    fn set_gateway_identity(&self, info: Vec<u8>, reply_prefix: Vec<u8>) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_gateway_identity(&info, &reply_prefix));
     }
 
-    /// A server of another cluster starts to tell all that it wants of an account, or has told it.
-    fn switch_account(&self, cid: u64, account: Vec<u8>, complete: bool) {
-        self.forwarder.tell(move |run| run.engine().switch_account(cid, &account, complete));
+    /// Starts or completes a gateway's switch to interest-only mode for an account.
+    fn switch_interest_mode(&self, cid: u64, account: Vec<u8>, complete: bool) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().switch_interest_mode(cid, &account, complete));
     }
 
     /// Sends a protocol line to another server.
-    fn tell_peer(&self, cid: u64, line: Vec<u8>) {
-        self.forwarder.tell(move |run| run.engine().tell_peer(cid, &line));
+    fn send_to_peer(&self, cid: u64, line: Vec<u8>) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().send_to_peer(cid, &line));
     }
 
-    /// Goes on with the connection of another server whose INFO was read.
-    fn proceed(&self, cid: u64) {
-        self.forwarder.tell(move |run| {
-            run.engine().proceed(cid);
-            run.resume_cid(cid);
+    /// Resumes a server connection after its INFO was handled.
+    fn resume_peer(&self, cid: u64) {
+        self.forwarder.submit(move |event_loop| {
+            event_loop.engine().resume_peer(cid);
+            event_loop.resume_cid(cid);
         });
     }
 
-    /// Replaces what accounts import, all at once.
+    /// Atomically replaces the imports of the given accounts.
     fn install_imports(&self, changes: Vec<(u32, Py<Imports>)>) {
-        let changes = imports::unwrapped(changes);
-        self.forwarder.tell(move |run| run.engine().install_imports(changes));
+        let changes = imports::to_core(changes);
+        self.forwarder.submit(move |event_loop| event_loop.engine().install_imports(changes));
     }
 
-    /// Takes over a connected socket, of which `input` was read already. `greeting` is sent first.
+    /// Takes over a connected socket. `input` was already read from it, and `initial_output` is sent first.
     ///
-    /// Sessions move out of `framing`, `tls` and `s2`, with what waits in them.
-    #[pyo3(signature = (fd, decided, greeting, input, websocket=None, framing=None, tls=None, s2=None))]
-    #[expect(clippy::too_many_arguments, reason = "arguments of Python")]
+    /// The sessions are moved out of `framing`, `tls` and `s2`, along with their buffered data.
+    #[pyo3(signature = (fd, handover, initial_output, input, websocket=None, framing=None, tls=None, s2=None))]
+    #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
     fn adopt(
         &self,
         fd: RawFd,
-        decided: Decided,
-        greeting: Vec<u8>,
+        handover: HandoverArgs,
+        initial_output: Vec<u8>,
         input: Vec<u8>,
-        websocket: Option<Websocket>,
+        websocket: Option<WebsocketArgs>,
         framing: Option<PyRefMut<'_, WebsocketSession>>,
         tls: Option<PyRefMut<'_, TlsSession>>,
         s2: Option<PyRefMut<'_, S2Session>>,
     ) -> PyResult<()> {
-        // SAFETY: the caller gives the descriptor away and does not use it again.
+        // SAFETY: the caller transfers ownership of the descriptor.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         let session = tls.map(|mut tls| tls.take().ok_or_else(handed_over)).transpose()?;
         let s2 = s2.map(|mut s2| s2.take()).transpose()?;
-        let admission = decided.into();
+        let admission = handover.into();
         let framing = framing.map(|mut framing| framing.take()).transpose()?;
         let framing = framing.or_else(|| websocket.map(|options| drive::WsSession::new(options.into(), None)));
-        let link = Link::new(session, framing, s2);
-        self.forwarder.tell(move |run| run.adopt(fd, link, admission, &greeting, input));
+        let layers = Layers::new(session, framing, s2);
+        self.forwarder.submit(move |event_loop| event_loop.adopt(fd, layers, admission, &initial_output, input));
         Ok(())
     }
 
-    /// A client id for a connection that is going to be adopted.
+    /// Allocates a client ID for a connection to be adopted.
     fn next_cid(&self) -> u64 {
         self.forwarder.next_cid()
     }
@@ -343,219 +356,237 @@ impl Engine {
         self.forwarder.skip_cids(count);
     }
 
-    /// Accepts connections from a listening socket: each is greeted with INFO, whose two halves go round the client id
-    /// and the members after it, and held as `welcome` says until its CONNECT.
-    fn open_door(&self, fd: RawFd, number: u32, welcome: Decided, info: (Vec<u8>, Vec<u8>), nonce: bool) {
-        // SAFETY: the caller gives the descriptor away and does not use it again.
+    /// Starts accepting from a listening socket. Each client gets an INFO built from the two halves of `info` around
+    /// its ID, address and nonce. `initial_handover` applies until its CONNECT.
+    fn add_listener(
+        &self,
+        fd: RawFd,
+        number: u32,
+        initial_handover: HandoverArgs,
+        info: (Vec<u8>, Vec<u8>),
+        nonce: bool,
+    ) {
+        // SAFETY: the caller transfers ownership of the descriptor.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
-        let rule = Door { number, welcome: welcome.into(), info: [info.0, info.1], nonce };
-        self.forwarder.tell(move |run| {
-            // Fails only when epoll is out of memory, and then the process is lost anyway.
-            let _ = run.open_door(fd, rule);
+        let config =
+            ListenerConfig { number, initial_admission: initial_handover.into(), info: [info.0, info.1], nonce };
+        self.forwarder.submit(move |event_loop| {
+            // Fails only if epoll is out of memory, from which the process cannot recover.
+            let _ = event_loop.add_listener(fd, config);
         });
     }
 
-    /// Changes how a door treats newcomers.
-    fn change_door(&self, number: u32, welcome: Decided, info: (Vec<u8>, Vec<u8>), nonce: bool) {
-        let rule = Door { number, welcome: welcome.into(), info: [info.0, info.1], nonce };
-        self.forwarder.tell(move |run| run.change_door(&rule));
+    /// Replaces a listener's configuration.
+    fn update_listener(&self, number: u32, initial_handover: HandoverArgs, info: (Vec<u8>, Vec<u8>), nonce: bool) {
+        let config =
+            ListenerConfig { number, initial_admission: initial_handover.into(), info: [info.0, info.1], nonce };
+        self.forwarder.submit(move |event_loop| event_loop.update_listener(&config));
     }
 
-    /// Accepts nobody any more.
-    fn close_doors(&self) {
-        self.forwarder.tell(|run| run.close_doors());
+    /// Closes all listeners.
+    fn close_listeners(&self) {
+        self.forwarder.submit(|event_loop| event_loop.close_listeners());
     }
 
-    /// Goes on with a connection whose second CONNECT was accepted.
-    fn readmit(&self, decided: Decided) {
-        let admission: Admission = decided.into();
-        self.forwarder.tell(move |run| {
-            let (cid, now_ns) = (admission.cid, run.now_ns());
-            run.engine().readmit(cid, admission, now_ns);
-            run.resume_cid(cid);
+    /// Resumes a connection whose CONNECT was accepted.
+    fn readmit(&self, handover: HandoverArgs) {
+        let admission: Admission = handover.into();
+        self.forwarder.submit(move |event_loop| {
+            let (cid, now_ns) = (admission.cid, event_loop.now_ns());
+            event_loop.engine().readmit(cid, admission, now_ns);
+            event_loop.resume_cid(cid);
         });
     }
 
     /// Closes a connection, with an `-ERR` first if `text` is given.
     #[pyo3(signature = (cid, code, text=None))]
     fn close(&self, cid: u64, code: u8, text: Option<String>) -> PyResult<()> {
-        let reason = reason(code)?;
-        self.forwarder.tell(move |run| run.engine().close(cid, reason, text.as_deref()));
+        let reason = parse_close_reason(code)?;
+        self.forwarder.submit(move |event_loop| event_loop.engine().close(cid, reason, text.as_deref()));
         Ok(())
     }
 
-    /// Sends an INFO line to connections that want them.
-    fn announce(&self, cids: Vec<u64>, info: Vec<u8>) {
-        self.forwarder.tell(move |run| cids.into_iter().for_each(|cid| run.engine().announce(cid, &info)));
+    /// Sends an INFO line to the connections that accept asynchronous INFO.
+    fn send_info(&self, cids: Vec<u64>, info: Vec<u8>) {
+        self.forwarder
+            .submit(move |event_loop| cids.into_iter().for_each(|cid| event_loop.engine().send_async_info(cid, &info)));
     }
 
-    /// Replaces what a connection may do; returns the subscriptions that were removed, for the log.
-    fn set_permit(&self, py: Python<'_>, cid: u64, permit: Option<Py<Permit>>) -> PyResult<Vec<String>> {
-        let permit = permit.map(|p| Arc::clone(&p.get().0));
-        self.look(py, move |run| run.engine().set_permit(cid, permit))
+    /// Replaces a connection's permissions and returns the removed subscriptions for logging.
+    fn set_permissions(
+        &self,
+        py: Python<'_>,
+        cid: u64,
+        permissions: Option<Py<CompiledPermissions>>,
+    ) -> PyResult<Vec<String>> {
+        let permissions = permissions.map(|p| Arc::clone(&p.get().0));
+        self.query(py, move |event_loop| event_loop.engine().set_permissions(cid, permissions))
     }
 
     /// Changes a connection's limits.
     fn set_limits(&self, cid: u64, payload_max: u64, subs_max: u32) {
-        self.forwarder.tell(move |run| {
-            run.engine().set_limits(cid, payload_max, subs_max);
-            run.engine().close_if_over_subs(cid);
+        self.forwarder.submit(move |event_loop| {
+            event_loop.engine().set_limits(cid, payload_max, subs_max);
+            event_loop.engine().close_if_over_subs(cid);
         });
     }
 
-    /// Changes how a connection is watched.
-    fn set_watch(&self, cid: u64, ping_interval_ns: u64, watch: WatchParts) {
-        self.forwarder.tell(move |run| {
-            let now_ns = run.now_ns();
-            run.engine().set_watch(cid, ping_interval_ns, watch.into(), now_ns);
+    /// Changes a connection's ping and write timeout settings.
+    fn set_timeouts(&self, cid: u64, ping_interval_ns: u64, overrides: TimeoutParts) {
+        self.forwarder.submit(move |event_loop| {
+            let now_ns = event_loop.now_ns();
+            event_loop.engine().set_timeouts(cid, ping_interval_ns, overrides.into(), now_ns);
         });
     }
 
-    /// Changes what may go to and from another server.
-    #[pyo3(signature = (cid, permit))]
-    fn agree_anew(&self, cid: u64, permit: Option<Py<Permit>>) {
-        let permit = permit.map(|p| Arc::clone(&p.get().0));
-        self.forwarder.tell(move |run| run.engine().agree_anew(cid, permit));
+    /// Replaces the import and export permissions of a server connection.
+    #[pyo3(signature = (cid, permissions))]
+    fn set_peer_permissions(&self, cid: u64, permissions: Option<Py<CompiledPermissions>>) {
+        let permissions = permissions.map(|p| Arc::clone(&p.get().0));
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_route_permissions(cid, permissions));
     }
 
-    /// Tells another server again what is wanted of it.
-    fn tell_again(&self, cid: u64) {
-        self.forwarder.tell(move |run| run.engine().tell_again(cid));
+    /// Resends the local interest to a remote server.
+    fn resend_interest(&self, cid: u64) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().resend_route_interest(cid));
     }
 
-    /// Changes how hard connections that are compressed try.
+    /// Changes the mode of compressed connections.
     fn set_compression(&self, cids: Vec<u64>, mode: &str, thresholds_ns: Vec<u64>) -> PyResult<()> {
-        let pace = crate::s2::pace(mode, thresholds_ns)?;
-        self.forwarder.tell(move |run| cids.into_iter().for_each(|cid| run.set_compression(cid, pace.clone())));
+        let compression = crate::s2::parse_mode(mode, thresholds_ns)?;
+        self.forwarder.submit(move |event_loop| {
+            cids.into_iter().for_each(|cid| event_loop.set_compression(cid, compression.clone()))
+        });
         Ok(())
     }
 
-    /// Replaces the note about a connection.
-    fn set_about(&self, cid: u64, about: Vec<u8>) {
-        self.forwarder.tell(move |run| run.engine().set_about(cid, about.into()));
+    /// Replaces a connection's monitoring metadata.
+    fn set_metadata(&self, cid: u64, metadata: Vec<u8>) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_metadata(cid, metadata.into()));
     }
 
-    /// Replaces what services of other accounts may know about a connection.
+    /// Replaces the client information shared with imported services.
     #[pyo3(signature = (cid, info))]
     fn set_client_info(&self, cid: u64, info: Option<ClientInfo>) {
         let info = client_info(info);
-        self.forwarder.tell(move |run| run.engine().set_client_info(cid, info));
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_client_info(cid, info));
     }
 
-    /// Asks for what is published on a subject; it arrives as `deliver` events with `tag`.
+    /// Adds an internal subscription. Messages arrive as `deliver` events with `tag`.
     #[pyo3(signature = (account, subject, tag, queue=None))]
     fn subscribe(&self, account: u32, subject: Vec<u8>, tag: u64, queue: Option<Vec<u8>>) {
-        self.forwarder.tell(move |run| {
-            run.engine().subscribe_internal(account, &subject, queue.as_deref(), tag);
+        self.forwarder.submit(move |event_loop| {
+            event_loop.engine().subscribe_internal(account, &subject, queue.as_deref(), tag);
         });
     }
 
-    /// Ends what `subscribe` asked for.
+    /// Removes an internal subscription.
     fn unsubscribe(&self, tag: u64) {
-        self.forwarder.tell(move |run| run.engine().unsubscribe_internal(tag));
+        self.forwarder.submit(move |event_loop| event_loop.engine().unsubscribe_internal(tag));
     }
 
-    /// The streams of this process want what is published on these subjects; tags of more than 32 bits are events.
-    fn subscribe_streams(&self, wanted: Vec<Wanted>) {
-        self.forwarder.tell(move |run| {
-            for (account, subject, queue, tag) in wanted {
-                run.engine().subscribe_streams(account, &subject, queue.as_deref(), tag);
+    /// Subscribes the stream worker to subjects. Messages for tags wider than 32 bits become events instead.
+    fn subscribe_streams(&self, subscriptions: Vec<StreamSubscription>) {
+        self.forwarder.submit(move |event_loop| {
+            for (account, subject, queue, tag) in subscriptions {
+                event_loop.engine().subscribe_streams(account, &subject, queue.as_deref(), tag);
             }
         });
     }
 
-    /// They do not any more, `(account, subject, tag)`, or soon: then they take what is on its way.
-    fn unsubscribe_streams(&self, unwanted: Vec<(u32, Vec<u8>, u64)>, soon: bool) {
-        let end = if soon { Core::take_back_streams } else { Core::unsubscribe_streams };
-        self.forwarder.tell(move |run| {
-            unwanted.iter().for_each(|(account, subject, tag)| end(run.engine(), *account, subject, *tag));
+    /// Removes `(account, subject, tag)` subscriptions. With `drain`, messages in flight are still accepted.
+    fn unsubscribe_streams(&self, subscriptions: Vec<(u32, Vec<u8>, u64)>, drain: bool) {
+        let end = if drain { Core::drain_stream_subscription } else { Core::unsubscribe_streams };
+        self.forwarder.submit(move |event_loop| {
+            subscriptions.iter().for_each(|(account, subject, tag)| end(event_loop.engine(), *account, subject, *tag));
         });
     }
 
-    /// A stream wants to hear whether somebody listens on a subject, from now on until it is forgotten.
+    /// Reports changes of interest in a subject to a stream, until `unwatch_interest`.
     #[pyo3(signature = (account, subject, queue, watch))]
     fn watch_interest(&self, account: u32, subject: Vec<u8>, queue: Option<Vec<u8>>, watch: u64) {
-        self.forwarder.tell(move |run| run.engine().watch_interest(account, &subject, queue.as_deref(), watch));
+        self.forwarder
+            .submit(move |event_loop| event_loop.engine().watch_interest(account, &subject, queue.as_deref(), watch));
     }
 
-    /// It does not any more.
-    fn forget_watch(&self, watch: u64) {
-        self.forwarder.tell(move |run| run.engine().forget_watch(watch));
+    /// Cancels an interest watch.
+    fn unwatch_interest(&self, watch: u64) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().unwatch_interest(watch));
     }
 
     /// Publishes messages `(account, subject, reply, header_bytes, body)`.
     fn publish(&self, messages: Vec<(u32, Vec<u8>, Vec<u8>, usize, Vec<u8>)>) {
-        self.forwarder.tell(move |run| {
+        self.forwarder.submit(move |event_loop| {
             for (account, subject, reply, header_bytes, body) in messages {
-                let now_ns = run.now_ns();
-                run.engine().publish_internal(account, &subject, &reply, header_bytes, &body, now_ns);
+                let now_ns = event_loop.now_ns();
+                event_loop.engine().publish_internal(account, &subject, &reply, header_bytes, &body, now_ns);
             }
         });
     }
 
-    /// Counters of the whole engine.
+    /// Returns engine-wide counters.
     fn totals<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
-        let (totals, now_ns) = self.look(py, |run| (run.engine().totals(), run.now_ns()))?;
+        let (totals, now_ns) = self.query(py, |event_loop| (event_loop.engine().totals(), event_loop.now_ns()))?;
         views::totals(py, &totals, now_ns)
     }
 
-    /// Client ids of all clients, or of those in an account.
+    /// Returns the IDs of all clients, or of those in `account`.
     fn client_ids(&self, py: Python<'_>, account: Option<u32>) -> PyResult<Vec<u64>> {
-        self.look(py, move |run| run.engine().client_ids(account))
+        self.query(py, move |event_loop| event_loop.engine().client_ids(account))
     }
 
-    /// Views of these clients.
+    /// Returns views of the given clients.
     fn connections<'py>(&self, py: Python<'py>, cids: Vec<u64>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, move |run| run.engine().conn_views(&cids))?;
-        found.iter().map(|view| views::conn(py, view)).collect()
+        let items = self.query(py, move |event_loop| event_loop.engine().conn_views(&cids))?;
+        items.iter().map(|view| views::conn(py, view)).collect()
     }
 
-    /// Views of all connections to other servers of the cluster.
+    /// Returns views of all route connections.
     fn routes<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, |run| run.engine().route_views())?;
-        found.iter().map(|view| views::conn(py, view)).collect()
+        let items = self.query(py, |event_loop| event_loop.engine().route_views())?;
+        items.iter().map(|view| views::conn(py, view)).collect()
     }
 
-    /// Views of all connections to other clusters.
+    /// Returns views of all gateway connections.
     fn gateways<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, |run| run.engine().gateway_views())?;
-        found.iter().map(|view| views::conn(py, view)).collect()
+        let items = self.query(py, |event_loop| event_loop.engine().gateway_views())?;
+        items.iter().map(|view| views::conn(py, view)).collect()
     }
 
-    /// How another cluster sees accounts: `(account, mode, declined, subs, queue_subs)`.
+    /// Returns a gateway's per-account interest: `(account, mode, no_interest, subs, queue_subs)`.
     fn gateway_accounts(&self, py: Python<'_>, cid: u64) -> PyResult<Vec<(u32, &'static str, usize, usize, usize)>> {
-        let found = self.look(py, move |run| run.engine().gateway_account_views(cid))?;
-        Ok(found.iter().map(|v| (v.account, v.mode.name(), v.declined, v.subs, v.queue_subs)).collect())
+        let items = self.query(py, move |event_loop| event_loop.engine().gateway_account_views(cid))?;
+        Ok(items.iter().map(|v| (v.account, v.mode.name(), v.no_interest, v.subs, v.queue_subs)).collect())
     }
 
-    /// For each of these connections the mode of its compression between servers, None without one.
+    /// Returns each connection's compression mode, if any.
     fn compressions(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<Vec<Option<&'static str>>> {
-        self.look(py, move |run| cids.iter().map(|&cid| run.compression(cid)).collect())
+        self.query(py, move |event_loop| cids.iter().map(|&cid| event_loop.compression(cid)).collect())
     }
 
-    /// All leaf node connections that are up.
-    fn leafs<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, |run| run.engine().leaf_views())?;
-        found.iter().map(|view| views::conn(py, view)).collect()
+    /// Returns views of all established leafnode connections.
+    fn leafnodes<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let items = self.query(py, |event_loop| event_loop.engine().leafnode_views())?;
+        items.iter().map(|view| views::conn(py, view)).collect()
     }
 
-    /// For each of these connections the certificates that its peer showed, its own first.
+    /// Returns each peer's certificate chain, leaf first.
     fn peer_certificates(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<Vec<Vec<Vec<u8>>>> {
-        self.look(py, move |run| cids.iter().map(|&cid| run.peer_certificates(cid)).collect())
+        self.query(py, move |event_loop| cids.iter().map(|&cid| event_loop.peer_certificates(cid)).collect())
     }
 
-    /// For each of these connections the subjects of its subscriptions, with blanks between them.
+    /// Returns each connection's subscription subjects, separated by spaces.
     fn subjects(&self, py: Python<'_>, cids: Vec<u64>) -> PyResult<Vec<Vec<u8>>> {
-        self.look(py, move |run| run.engine().subjects_of(&cids))
+        self.query(py, move |event_loop| event_loop.engine().subjects_of(&cids))
     }
 
-    /// Views of all subscriptions of some connections.
+    /// Returns views of the connections' subscriptions.
     fn subscriptions<'py>(&self, py: Python<'py>, cids: Vec<u64>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, move |run| run.engine().sub_views(&cids))?;
-        found.iter().map(|view| views::sub(py, view)).collect()
+        let items = self.query(py, move |event_loop| event_loop.engine().sub_views(&cids))?;
+        items.iter().map(|view| views::sub(py, view)).collect()
     }
 
-    /// How many subscriptions an account has (`None`: all), or those of them that a subject reaches, and a page of them.
+    /// Returns the total and one page of subscriptions, optionally filtered by account and by a matching subject.
     fn subscription_page<'py>(
         &self,
         py: Python<'py>,
@@ -564,40 +595,48 @@ impl Engine {
         offset: usize,
         limit: usize,
     ) -> PyResult<(usize, Vec<Bound<'py, PyAny>>)> {
-        let page = move |run: &mut Run| run.engine().sub_page(account, test.as_deref(), offset, limit);
-        let (total, found) = self.look(py, page)?;
-        Ok((total, found.iter().map(|view| views::sub(py, view)).collect::<PyResult<_>>()?))
+        let page =
+            move |event_loop: &mut EventLoop| event_loop.engine().sub_page(account, test.as_deref(), offset, limit);
+        let (total, items) = self.query(py, page)?;
+        Ok((total, items.iter().map(|view| views::sub(py, view)).collect::<PyResult<_>>()?))
     }
 
-    /// A number that changes with the interest in an account, as of the last events; 0 is unknown.
+    /// Returns a version number of the account's interest as of the last events, or 0 if unknown.
     fn interest_stamp(&self, account: u32) -> u64 {
         self.forwarder.interest_stamp(account)
     }
 
-    /// That number, and for each subject whether anybody else would get what is published on it in an account.
-    fn wanted(&self, py: Python<'_>, account: u32, subjects: Vec<Vec<u8>>) -> PyResult<(u64, Vec<bool>)> {
-        self.look(py, move |run| run.engine().wanted(account, &subjects))
+    /// Returns the interest stamp and whether each subject has other subscribers in the account.
+    fn has_interest(&self, py: Python<'_>, account: u32, subjects: Vec<Vec<u8>>) -> PyResult<(u64, Vec<bool>)> {
+        self.query(py, move |event_loop| event_loop.engine().query_interest(account, &subjects))
     }
 
-    /// Views of all accounts that were installed, by number.
+    /// Returns views of all accounts, ordered by ID.
     fn accounts<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, |run| run.engine().account_views())?;
-        found.iter().map(|view| views::account(py, view)).collect()
+        let items = self.query(py, |event_loop| event_loop.engine().account_views())?;
+        items.iter().map(|view| views::account(py, view)).collect()
     }
 
-    /// `(subject, asking account, reply, shared, latency)` of requests that may still be answered in an account.
-    fn open_requests<'py>(&self, py: Python<'py>, account: u32, most: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        let found = self.look(py, move |run| run.engine().open_requests(account, most))?;
-        found.iter().map(|request| views::open_request(py, request)).collect()
+    /// Returns an account's pending service requests: `(subject, requester account, reply, shared, latency)`.
+    fn pending_requests<'py>(&self, py: Python<'py>, account: u32, limit: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let items = self.query(py, move |event_loop| event_loop.engine().pending_requests(account, limit))?;
+        items.iter().map(|request| views::pending_request(py, request)).collect()
     }
 
-    /// What would become of a message that a client publishes now in an account, or that `arrived` by a route.
-    fn prospects(&self, py: Python<'_>, account: u32, subject: Vec<u8>, arrived: bool) -> PyResult<Vec<why::Row>> {
-        let found = self.look(py, move |run| run.engine().prospects(account, &subject, arrived))?;
-        Ok(found.into_iter().map(why::row).collect())
+    /// Explains how a message would be routed if a client published it now, or if it came from a route.
+    fn explain_routing(
+        &self,
+        py: Python<'_>,
+        account: u32,
+        subject: Vec<u8>,
+        from_route: bool,
+    ) -> PyResult<Vec<explain::Row>> {
+        let items =
+            self.query(py, move |event_loop| event_loop.engine().explain_publish(account, &subject, from_route))?;
+        Ok(items.into_iter().map(explain::row).collect())
     }
 
-    /// Ends the forwarding thread; every socket is closed.
+    /// Stops the forwarding thread and closes all sockets.
     fn stop(&mut self, py: Python<'_>) {
         py.detach(|| self.forwarder.stop());
     }

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::imports::{Answers, Imports as CoreImports, LatencySpec, Sampling, ServiceSpec, StreamSpec};
+use natsfleet_core::imports::{
+    Imports as CoreImports, LatencySpec, ResponseType, Sampling, ServiceImportSpec, StreamImportSpec,
+};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -10,10 +12,10 @@ use pyo3::prelude::*;
 type Stream = (u32, Vec<u8>, Vec<u8>, bool);
 /// `(exporter, subject, to, streamed, threshold_ns, share, latency, allow_trace)`
 type Service = (u32, Vec<u8>, Vec<u8>, bool, u64, bool, Option<Latency>, bool);
-/// `(results, percent)`, without a percentage by headers alone
+/// `(results, percent)`. Without a percentage, headers alone decide sampling.
 type Latency = (Vec<u8>, Option<u8>);
 
-/// What one account imports from others.
+/// The stream and service imports of one account.
 #[pyclass(frozen)]
 pub struct Imports(pub Arc<CoreImports>);
 
@@ -24,17 +26,17 @@ impl Imports {
     fn new(name: Vec<u8>, server: Vec<u8>, streams: Vec<Stream>, services: Vec<Service>) -> PyResult<Self> {
         let streams = streams
             .into_iter()
-            .map(|(exporter, subject, to, allow_trace)| StreamSpec { exporter, subject, to, allow_trace })
+            .map(|(exporter, subject, to, allow_trace)| StreamImportSpec { exporter, subject, to, allow_trace })
             .collect();
         let services = services
             .into_iter()
             .map(|(exporter, subject, to, streamed, threshold_ns, share, latency, allow_trace)| {
-                let answers = if streamed { Answers::Stream } else { Answers::Single };
+                let response_type = if streamed { ResponseType::Streamed } else { ResponseType::Singleton };
                 let latency = latency.map(|(results, percent)| LatencySpec {
                     results,
                     sampling: percent.map_or(Sampling::Headers, Sampling::Percent),
                 });
-                ServiceSpec { exporter, subject, to, answers, threshold_ns, share, latency, allow_trace }
+                ServiceImportSpec { exporter, subject, to, response_type, threshold_ns, share, latency, allow_trace }
             })
             .collect();
         let imports = CoreImports::compile(&name, &server, streams, services)
@@ -43,7 +45,7 @@ impl Imports {
     }
 }
 
-/// Imports by the numbers of their accounts, for the core.
-pub(crate) fn unwrapped(changes: Vec<(u32, Py<Imports>)>) -> Vec<(u32, Arc<CoreImports>)> {
+/// Converts `(account, imports)` pairs to the core's types.
+pub(crate) fn to_core(changes: Vec<(u32, Py<Imports>)>) -> Vec<(u32, Arc<CoreImports>)> {
     changes.into_iter().map(|(account, imports)| (account, Arc::clone(&imports.get().0))).collect()
 }

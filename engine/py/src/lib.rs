@@ -1,25 +1,25 @@
-//! Python bindings of the engine: batches of values in and out, no decisions.
+//! Python bindings for the engine. They convert batches of values and contain no policy.
 //!
-//! Everything that may wait for the forwarding thread lets go of the interpreter first.
-// Tuples are what crosses the edge; `services/shared/engine` gives their members names.
+//! Calls that may block on the forwarding thread release the GIL first.
+// Values cross the boundary as tuples; `services/shared/engine` names their fields.
 #![allow(clippy::type_complexity)]
 
 mod backup;
 mod engine;
 mod events;
-mod framing;
+mod explain;
 mod imports;
 mod manual;
 mod mappings;
 mod offline;
-mod permit;
+mod permissions;
 mod process;
 mod profile;
 mod s2;
 mod streams;
 mod tls;
 mod views;
-mod why;
+mod websocket;
 
 use pyo3::prelude::*;
 
@@ -30,12 +30,12 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<manual::ManualEngine>()?;
     module.add_class::<imports::Imports>()?;
     module.add_class::<mappings::Mappings>()?;
-    module.add_class::<permit::Permit>()?;
+    module.add_class::<permissions::CompiledPermissions>()?;
     module.add_class::<streams::Streams>()?;
     module.add_class::<offline::OfflineStore>()?;
-    module.add_function(wrap_pyfunction!(permit::is_reserved_subject, module)?)?;
+    module.add_function(wrap_pyfunction!(permissions::is_reserved_subject, module)?)?;
     backup::register(module)?;
-    framing::register(module)?;
+    websocket::register(module)?;
     s2::register(module)?;
     tls::register(module)?;
     process::register(module)?;

@@ -8,7 +8,7 @@ use pyo3::prelude::*;
 
 type Destination = (Vec<u8>, u8, Vec<u8>);
 
-/// The subject mappings of one account, as they apply on a server of one cluster.
+/// One account's subject mappings, compiled for a given cluster.
 #[pyclass(frozen)]
 pub struct Mappings(pub Arc<CoreMappings>);
 

@@ -15,7 +15,7 @@ pub struct OfflineStore(offline::OfflineStore);
 impl OfflineStore {
     #[new]
     fn new(directory: PathBuf, node: u32, keys: Vec<(u64, String, [u8; 32])>) -> io::Result<Self> {
-        offline::OfflineStore::open(&directory, node, Keys::named(keys)?).map(Self)
+        offline::OfflineStore::open(&directory, node, Keys::from_parts(keys)?).map(Self)
     }
 
     fn take_findings(&mut self) -> Vec<String> {
@@ -30,8 +30,8 @@ impl OfflineStore {
         self.0.open_stream(directory, group)
     }
 
-    fn view(&mut self, question: &str) -> io::Result<String> {
-        self.0.view(question)
+    fn query(&mut self, query: &str) -> io::Result<String> {
+        self.0.query(query)
     }
 
     fn archive(&mut self, first: u64, size: usize) -> io::Result<(u64, Vec<u8>)> {

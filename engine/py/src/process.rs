@@ -1,8 +1,8 @@
-//! Process calls that the standard library lacks.
+//! Process system calls that Python's standard library lacks.
 
 use pyo3::prelude::*;
 
-/// Has the kernel kill this process with `signal` when its parent dies.
+/// Asks the kernel to send `signal` to this process when its parent dies.
 #[pyfunction]
 fn set_parent_death_signal(signal: i32) -> PyResult<()> {
     // SAFETY: takes no pointers.

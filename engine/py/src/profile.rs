@@ -1,20 +1,20 @@
-//! Profiles of this process. The interpreter's half of a stack is Python's to tell: `next_turn` joins the two.
+//! CPU profiling of this process. Python records its own stacks, and `next_tick` links them to native samples.
 
 use std::collections::HashMap;
 
-use natsfleet_profile::{next_turn, thread_name, Location, Session};
+use natsfleet_profile::{next_tick, thread_name, Location, Session};
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 
 extern "C" {
-    /// Part of the stable ABI, and made to be called by signal handlers: the interpreter handles the signal when it can.
+    /// Schedules Python's handler for a signal. Part of the stable ABI and async-signal-safe.
     fn PyErr_SetInterruptEx(signal: i32) -> i32;
 }
 
-/// The thread, whether it is the main one, the turn, the innermost function first, how often, and CPU nanoseconds.
+/// `(thread name, is main, tick, frames innermost first, sample count, CPU nanoseconds)`
 type Row = (String, bool, u64, Vec<usize>, u64, u64);
 
-/// A profile being taken; it ends when it is closed.
+/// A running profile. It ends when closed.
 #[pyclass]
 struct Profile {
     session: Option<Session>,
@@ -28,55 +28,56 @@ impl Profile {
 
 #[pymethods]
 impl Profile {
-    /// Looks at every thread from now on; with `once` a single time, also at those that sleep. Raises RuntimeError when
-    /// another profile is being taken.
+    /// Starts sampling all threads. With `once`, samples each thread a single time, including sleeping ones. Raises
+    /// RuntimeError if a profile is already running.
     #[new]
     fn new(py: Python<'_>, once: bool) -> PyResult<Self> {
         let opened = py.detach(|| {
             if once {
-                return Session::look_once();
+                return Session::sample_once();
             }
-            // SAFETY: documented as safe in signal handlers, and the interpreter is there as long as its main thread is.
+            // SAFETY: the function is documented as async-signal-safe, and the interpreter lives as long as its main
+            // thread.
             unsafe { Session::start(Some(PyErr_SetInterruptEx)) }
         })?;
         let session = opened.ok_or_else(|| PyRuntimeError::new_err("cpu profiling already in use"))?;
         Ok(Self { session: Some(session) })
     }
 
-    /// Takes what came since the last call, and returns how many samples there are.
-    fn harvest(&mut self, py: Python<'_>) -> PyResult<u64> {
+    /// Collects new samples and returns the total count.
+    fn collect(&mut self, py: Python<'_>) -> PyResult<u64> {
         let session = self.session()?;
-        Ok(py.detach(|| session.harvest())?)
+        Ok(py.detach(|| session.collect())?)
     }
 
-    /// Ends the profile. The rows, and the functions that they count: several in one place where they were inlined.
+    /// Ends the profile and returns the rows and the location table that they index. A location lists several functions
+    /// if they were inlined.
     fn close(&mut self, py: Python<'_>) -> PyResult<(Vec<Row>, Vec<Vec<Location>>)> {
         let mut session = self.session.take().ok_or_else(|| PyRuntimeError::new_err("the profile was closed"))?;
         py.detach(|| {
-            session.harvest()?;
-            let (mut names, mut places, mut numbers) = (session.names(), Vec::new(), HashMap::new());
+            session.collect()?;
+            let (mut symbolizer, mut locations, mut indexes) = (session.symbolizer(), Vec::new(), HashMap::new());
             let rows = session.samples().map(|(sample, count, ns)| {
                 let frames = sample.frames.iter().map(|&address| {
-                    *numbers.entry(address).or_insert_with(|| {
-                        places.push(names.at(address));
-                        places.len() - 1
+                    *indexes.entry(address).or_insert_with(|| {
+                        locations.push(symbolizer.resolve(address));
+                        locations.len() - 1
                     })
                 });
-                (thread_name(sample.thread), sample.is_main, sample.turn, frames.collect(), count, ns)
+                (thread_name(sample.thread), sample.is_main, sample.tick, frames.collect(), count, ns)
             });
-            Ok((rows.collect(), places))
+            Ok((rows.collect(), locations))
         })
     }
 }
 
-/// What Python does now belongs to the samples of the main thread since the last call: the number that they have.
+/// Returns the tick of the main thread's samples since the last call, so that Python can attach its stack to them.
 #[pyfunction]
-fn profile_turn() -> u64 {
-    next_turn()
+fn profile_tick() -> u64 {
+    next_tick()
 }
 
-/// Adds what is defined here to the module.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<Profile>()?;
-    module.add_function(wrap_pyfunction!(profile_turn, module)?)
+    module.add_function(wrap_pyfunction!(profile_tick, module)?)
 }

@@ -1,31 +1,31 @@
-//! S2 sessions: the rest of a handshake is driven from Python, then the session moves into the engine.
+//! S2 sessions. Python completes the handshake, then moves the session into the engine.
 
-use natsfleet_core::s2::{Effort, Pace, Packer};
+use natsfleet_core::s2::{CompressionMode, Level, Writer};
 use natsfleet_drive as drive;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-create_exception!(_native, S2Error, PyException, "What the peer sent is no S2 stream; the text says why.");
+create_exception!(_native, S2Error, PyException, "The peer sent an invalid S2 stream.");
 
-/// The compression of one connection, both ways. Empty once the engine has taken it over.
+/// The S2 codec of one connection. Unusable after the handover to the engine.
 #[pyclass]
 pub struct S2Session {
     session: Option<drive::S2Session>,
 }
 
 impl S2Session {
-    /// Takes the session out, for the engine.
+    /// Moves the session out for the handover.
     pub fn take(&mut self) -> PyResult<drive::S2Session> {
         self.session.take().ok_or_else(handed_over)
     }
 
-    fn held(&self) -> PyResult<&drive::S2Session> {
+    fn session(&self) -> PyResult<&drive::S2Session> {
         self.session.as_ref().ok_or_else(handed_over)
     }
 
-    fn held_mut(&mut self) -> PyResult<&mut drive::S2Session> {
+    fn session_mut(&mut self) -> PyResult<&mut drive::S2Session> {
         self.session.as_mut().ok_or_else(handed_over)
     }
 }
@@ -34,58 +34,56 @@ fn handed_over() -> PyErr {
     PyRuntimeError::new_err("the S2 session was handed over")
 }
 
-/// The pace of a mode.
-pub(crate) fn pace(mode: &str, thresholds_ns: Vec<u64>) -> PyResult<Pace> {
-    Ok(match Effort::parse(mode) {
-        Some(effort) => Pace::Fixed(effort),
-        None if mode == "s2_auto" => Pace::ByRoundTrip(thresholds_ns),
-        None => return Err(PyValueError::new_err(format!("no mode of compression: {mode}"))),
+pub(crate) fn parse_mode(mode: &str, thresholds_ns: Vec<u64>) -> PyResult<CompressionMode> {
+    Ok(match Level::parse(mode) {
+        Some(level) => CompressionMode::Fixed(level),
+        None if mode == "s2_auto" => CompressionMode::Auto(thresholds_ns),
+        None => return Err(PyValueError::new_err(format!("unknown compression mode: {mode}"))),
     })
 }
 
 #[pymethods]
 impl S2Session {
-    /// `mode` is that of our side: `s2_auto` follows the round trip time by these thresholds, other modes ignore both.
+    /// Creates a session that compresses in `mode`. Only `s2_auto` uses the RTT and thresholds.
     #[new]
     #[pyo3(signature = (mode, *, rtt_ns=0, thresholds_ns=Vec::new()))]
     fn new(mode: &str, rtt_ns: u64, thresholds_ns: Vec<u64>) -> PyResult<Self> {
-        Ok(Self { session: Some(drive::S2Session::new(pace(mode, thresholds_ns)?, rtt_ns)) })
+        Ok(Self { session: Some(drive::S2Session::new(parse_mode(mode, thresholds_ns)?, rtt_ns)) })
     }
 
-    /// The mode at present, which is never `s2_auto`.
+    /// The effective mode, which is never `s2_auto`.
     #[getter]
     fn mode(&self) -> PyResult<&'static str> {
-        Ok(self.held()?.effort().name())
+        Ok(self.session()?.level().name())
     }
 
     /// Whether `receive` would return something without more input.
     #[getter]
     fn has_more(&self) -> PyResult<bool> {
-        Ok(self.held()?.has_more())
+        Ok(self.session()?.has_more())
     }
 
-    /// Takes input and returns what it stands for, a bounded part at a time (`has_more`). Raises S2Error.
+    /// Decompresses input and returns a bounded amount of it (see `has_more`). Raises S2Error.
     fn receive<'py>(&mut self, py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
         let mut plain = Vec::new();
-        self.held_mut()?.read(data, &mut plain).map_err(|error| S2Error::new_err(error.to_string()))?;
+        self.session_mut()?.read(data, &mut plain).map_err(|error| S2Error::new_err(error.to_string()))?;
         Ok(PyBytes::new(py, &plain))
     }
 
-    /// Puts plain bytes back that were read too far.
+    /// Pushes decompressed bytes back for the next read.
     fn unread(&mut self, data: &[u8]) -> PyResult<()> {
-        self.held_mut()?.unread(data);
+        self.session_mut()?.unread(data);
         Ok(())
     }
 
-    /// The stream for some bytes; nothing for none.
-    fn pack<'py>(&self, py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
+    /// Compresses `data` as an S2 stream. Empty input gives empty output.
+    fn compress<'py>(&self, py: Python<'py>, data: &[u8]) -> PyResult<Bound<'py, PyBytes>> {
         let mut wire = Vec::new();
-        self.held()?.pack(&[data], &mut Packer::default(), &mut wire);
+        self.session()?.compress(&[data], &mut Writer::default(), &mut wire);
         Ok(PyBytes::new(py, &wire))
     }
 }
 
-/// Adds what is defined here to the module.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<S2Session>()?;
     module.add("S2Error", module.py().get_type::<S2Error>())

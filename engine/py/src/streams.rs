@@ -5,22 +5,24 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use natsfleet_drive::streams::encryption::Keys;
-use natsfleet_drive::streams::{Allowance, Event, Home, Node, PeerId, Role, Setup, Streams as Kept};
+use natsfleet_drive::streams::{
+    Event, NodeConfig, PeerId, Placement, Role, StorageLimits, StreamSetup, Streams as StreamsHandle,
+};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
 use crate::engine::Engine;
 
-/// Owns the log, the streams and their consumers.
+/// Owns the WAL, the streams and their consumers.
 #[pyclass]
 pub struct Streams {
-    kept: Kept,
+    inner: StreamsHandle,
 }
 
-/// Who a stream is, as a mapping from Python.
+/// A stream's identity, extracted from a Python mapping.
 #[derive(FromPyObject)]
 #[pyo3(from_item_all)]
-pub(crate) struct Who {
+pub(crate) struct StreamIdentity {
     name: String,
     account: u32,
     group: u32,
@@ -31,17 +33,17 @@ pub(crate) struct Who {
     payload_bytes_max: u64,
 }
 
-impl From<Who> for Setup {
-    fn from(who: Who) -> Self {
+impl From<StreamIdentity> for StreamSetup {
+    fn from(identity: StreamIdentity) -> Self {
         Self {
-            name: who.name,
-            account: who.account,
-            group: who.group,
-            origin: who.origin,
-            domain: who.domain,
-            ack_account: who.ack_account,
-            seed: who.seed,
-            payload_bytes_max: who.payload_bytes_max,
+            name: identity.name,
+            account: identity.account,
+            group: identity.group,
+            process_id: identity.origin,
+            domain: identity.domain,
+            ack_account: identity.ack_account,
+            seed: identity.seed,
+            payload_bytes_max: identity.payload_bytes_max,
             in_memory: false,
         }
     }
@@ -49,37 +51,39 @@ impl From<Who> for Setup {
 
 fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAny>> {
     let tuple = match event {
-        Event::Meta { index, data } => ("meta", index, PyBytes::new(py, &data)).into_pyobject(py)?.into_any(),
-        Event::MetaState { index, state } => {
+        Event::MetaCommitted { index, data } => ("meta", index, PyBytes::new(py, &data)).into_pyobject(py)?.into_any(),
+        Event::MetaSnapshot { index, state } => {
             ("meta_state", index, PyBytes::new(py, &state)).into_pyobject(py)?.into_any()
         }
         Event::Role { group, role, leader, term } => {
             let role = match role {
                 Role::Leader => "leader",
                 Role::Follower(_) => "follower",
-                Role::Outsider => "outsider",
+                Role::NonMember => "outsider",
             };
             ("role", group, role, leader, term).into_pyobject(py)?.into_any()
         }
-        Event::Members { group, order, nodes } => ("members", group, order, nodes).into_pyobject(py)?.into_any(),
-        Event::Answer { ticket, result } => {
-            let why = result.as_ref().err().map(|no| (no.code, no.err_code, no.description.clone()));
-            ("answer", ticket, result.ok(), why).into_pyobject(py)?.into_any()
+        Event::MembershipChanged { group, change_id, nodes } => {
+            ("members", group, change_id, nodes).into_pyobject(py)?.into_any()
         }
-        Event::Piece { ticket, next, data } => {
-            ("piece", ticket, next, PyBytes::new(py, &data)).into_pyobject(py)?.into_any()
+        Event::Response { request_id, result } => {
+            let error = result.as_ref().err().map(|cause| (cause.code, cause.err_code, cause.description.clone()));
+            ("answer", request_id, result.ok(), error).into_pyobject(py)?.into_any()
         }
-        Event::Note { group, text } => ("note", group, text).into_pyobject(py)?.into_any(),
+        Event::BackupChunk { request_id, next, data } => {
+            ("piece", request_id, next, PyBytes::new(py, &data)).into_pyobject(py)?.into_any()
+        }
+        Event::Notification { group, text } => ("note", group, text).into_pyobject(py)?.into_any(),
         Event::Incident { group, text } => ("incident", group, text).into_pyobject(py)?.into_any(),
-        Event::Found(text) => ("found", text).into_pyobject(py)?.into_any(),
-        Event::Failed(text) => ("failed", text).into_pyobject(py)?.into_any(),
+        Event::StorageWarning(text) => ("found", text).into_pyobject(py)?.into_any(),
+        Event::StorageFailure(text) => ("failed", text).into_pyobject(py)?.into_any(),
     };
     Ok(tuple)
 }
 
 #[pymethods]
 impl Streams {
-    /// Opens the log in a directory and starts the thread beside that of `engine`.
+    /// Opens the WAL in `directory`, starts the stream worker and attaches it to `engine`.
     #[new]
     fn new(
         engine: PyRef<'_, Engine>,
@@ -87,130 +91,138 @@ impl Streams {
         sync_interval_ns: u64,
         number: u32,
         raft_address: (u32, String),
-        waiting_max: (Option<usize>, Option<usize>),
+        pending_max: (Option<usize>, Option<usize>),
         keys: Vec<(u64, String, [u8; 32])>,
     ) -> PyResult<Self> {
         let sync_interval = Duration::from_nanos(sync_interval_ns);
-        let keys = Keys::named(keys)?;
+        let keys = Keys::from_parts(keys)?;
         let (system_account, raft_prefix) = raft_address;
-        let node = Node { directory, sync_interval, number, system_account, raft_prefix, waiting_max, keys };
-        let kept = Kept::start(engine.forwarder(), &node)?;
-        Ok(Self { kept })
+        let node = NodeConfig { directory, sync_interval, number, system_account, raft_prefix, pending_max, keys };
+        let inner = StreamsHandle::start(engine.forwarder(), &node)?;
+        Ok(Self { inner })
     }
 
-    /// Number and life of this node.
+    /// This node's ID and storage epoch.
     #[getter]
-    fn me(&self) -> (u32, u32) {
-        let PeerId { node, life } = self.kept.me();
-        (node, life)
+    fn peer_id(&self) -> (u32, u32) {
+        let PeerId { node, storage_epoch } = self.inner.peer_id();
+        (node, storage_epoch)
     }
 
-    /// Whether the log had the group of the control plane at the start.
+    /// Whether the WAL contained the meta group at startup.
     #[getter]
-    fn knows_meta(&self) -> bool {
-        self.kept.knows_meta()
+    fn has_meta_group(&self) -> bool {
+        self.inner.has_meta_group()
     }
 
-    /// The groups of streams of which this node had something at the start.
+    /// The stream groups that had local data at startup.
     #[getter]
     fn groups(&self) -> Vec<u32> {
-        self.kept.groups().to_vec()
+        self.inner.groups().to_vec()
     }
 
-    /// The descriptor that becomes readable when there are events.
+    /// Returns a descriptor that is readable while events are pending.
     fn events_fd(&self) -> RawFd {
-        self.kept.events_fd()
+        self.inner.events_fd()
     }
 
     /// Takes up to `max` events as tuples.
     fn events<'py>(&self, py: Python<'py>, max: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
-        self.kept.events(max).into_iter().map(|event| to_python(py, event)).collect()
+        self.inner.events(max).into_iter().map(|event| to_python(py, event)).collect()
     }
 
-    /// Opens a stream, or makes it; the answer has its consumers.
-    fn open_stream(&self, who: Who, config: String, birth: Vec<(u32, u32)>, nodes: Vec<u32>, ticket: u64) {
-        let birth = birth.into_iter().map(|(node, life)| PeerId { node, life }).collect();
-        self.kept.open_stream(who.into(), config, Home { birth, nodes }, ticket);
+    /// Opens or creates a stream. The response lists its consumers.
+    fn open_stream(
+        &self,
+        identity: StreamIdentity,
+        config: String,
+        initial_voters: Vec<(u32, u32)>,
+        nodes: Vec<u32>,
+        request_id: u64,
+    ) {
+        let initial_voters =
+            initial_voters.into_iter().map(|(node, storage_epoch)| PeerId { node, storage_epoch }).collect();
+        self.inner.open_stream(identity.into(), config, Placement { initial_voters, nodes }, request_id);
     }
 
-    /// Removes a stream with everything that it has.
-    fn remove_stream(&self, group: u32, ticket: u64) {
-        self.kept.remove_stream(group, ticket);
+    /// Removes a stream and all its local data.
+    fn remove_stream(&self, group: u32, request_id: u64) {
+        self.inner.remove_stream(group, request_id);
     }
 
-    /// Orders something of a stream.
-    fn order(&self, group: u32, text: String, ticket: u64) {
-        self.kept.order(group, text, ticket);
+    /// Submits a JSON command to a stream.
+    fn command(&self, group: u32, text: String, request_id: u64) {
+        self.inner.command(group, text, request_id);
     }
 
-    /// Asks a stream something.
-    fn view(&self, group: u32, question: String, ticket: u64) {
-        self.kept.view(group, question, ticket);
+    /// Submits a JSON query to a stream.
+    fn query(&self, group: u32, query: String, request_id: u64) {
+        self.inner.query(group, query, request_id);
     }
 
-    /// Asks for messages from one to another in the form of a backup, about so many bytes.
-    fn archive(&self, group: u32, first: u64, last: u64, bytes: usize, ticket: u64) {
-        self.kept.archive(group, (first, last), bytes, ticket);
+    /// Requests about `bytes` of messages from a sequence range, in backup format.
+    fn archive(&self, group: u32, first: u64, last: u64, bytes: usize, request_id: u64) {
+        self.inner.archive(group, (first, last), bytes, request_id);
     }
 
-    /// Puts messages of a backup into a stream.
-    fn restore(&self, group: u32, entries: Vec<u8>, ticket: u64) {
-        self.kept.restore(group, entries, ticket);
+    /// Restores messages from a backup into a stream.
+    fn restore(&self, group: u32, entries: Vec<u8>, request_id: u64) {
+        self.inner.restore(group, entries, request_id);
     }
 
-    /// Limits what the streams of an account take all together, or those of all accounts.
+    /// Sets an account's storage limits, or the server's if `account` is `None`.
     #[pyo3(signature = (account, memory, file))]
-    fn allow(&self, account: Option<u32>, memory: Option<u64>, file: Option<u64>) {
-        self.kept.allow(account, Allowance { memory, file });
+    fn set_limits(&self, account: Option<u32>, memory: Option<u64>, file: Option<u64>) {
+        self.inner.set_limits(account, StorageLimits { memory, file });
     }
 
-    /// Has a group live on these nodes.
-    fn change_members(&self, group: u32, order: u64, nodes: Vec<u32>) {
-        self.kept.change_members(group, order, nodes);
+    /// Changes a group's members to `nodes`.
+    fn change_members(&self, group: u32, change_id: u64, nodes: Vec<u32>) {
+        self.inner.change_members(group, change_id, nodes);
     }
 
-    /// Has another node lead a group; 0 for the one that is most up to date.
-    fn transfer(&self, group: u32, number: u32) {
-        self.kept.transfer(group, number);
+    /// Transfers leadership to node `number`, or to the most up-to-date follower if it is 0.
+    fn transfer_leadership(&self, group: u32, number: u32) {
+        self.inner.transfer_leadership(group, number);
     }
 
-    /// Carries out an operation about health or recovery.
-    fn operate(&self, text: String, ticket: u64) {
-        self.kept.operate(text, ticket);
+    /// Runs a health or recovery operation.
+    fn operate(&self, text: String, request_id: u64) {
+        self.inner.operate(text, request_id);
     }
 
-    /// Asks how a group looks from here.
-    fn group_view(&self, group: u32, ticket: u64) {
-        self.kept.group_view(group, ticket);
+    /// Requests the local Raft status of a group.
+    fn group_status(&self, group: u32, request_id: u64) {
+        self.inner.group_status(group, request_id);
     }
 
-    /// Asks whether this node still leads a group.
-    fn confirm(&self, group: u32, ticket: u64) {
-        self.kept.confirm(group, ticket);
+    /// Confirms with a quorum that this node still leads the group.
+    fn confirm_leadership(&self, group: u32, request_id: u64) {
+        self.inner.confirm_leadership(group, request_id);
     }
 
-    /// Makes the group of the control plane, of this node alone.
+    /// Bootstraps the meta group with this node as its only voter.
     fn create_meta(&self) {
-        self.kept.create_meta();
+        self.inner.create_meta();
     }
 
-    /// Has this node be taken into the group of the control plane, which some of these nodes have.
+    /// Asks to join the meta group, which is hosted by some of `nodes`.
     fn join_meta(&self, nodes: Vec<u32>) {
-        self.kept.join_meta(nodes);
+        self.inner.join_meta(nodes);
     }
 
-    /// Puts an entry of the control plane into the log; it comes back as an event when it is committed.
-    fn propose(&self, data: Vec<u8>, ticket: u64) {
-        self.kept.propose(data, ticket);
+    /// Proposes a meta entry, which is reported as an event once committed.
+    fn propose(&self, data: Vec<u8>, request_id: u64) {
+        self.inner.propose(data, request_id);
     }
 
-    /// The control plane has everything up to this entry on disk itself, as `state`.
-    fn stored(&self, index: u64, state: Vec<u8>) {
-        self.kept.stored(index, state);
+    /// Reports that the control plane has persisted `state`, which covers entries up to `index`.
+    fn meta_stored(&self, index: u64, state: Vec<u8>) {
+        self.inner.meta_stored(index, state);
     }
 
-    /// Writes everything down and ends the thread.
+    /// Checkpoints all streams and stops the thread.
     fn stop(&mut self, py: Python<'_>) {
-        py.detach(|| self.kept.stop());
+        py.detach(|| self.inner.stop());
     }
 }

@@ -1,4 +1,4 @@
-//! TLS configurations and sessions: the handshake is driven from Python, then the session moves into the engine.
+//! TLS configurations and sessions. Python drives the handshake, then moves the session into the engine.
 
 use std::path::PathBuf;
 
@@ -8,20 +8,15 @@ use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-create_exception!(
-    _native,
-    TlsConfigError,
-    PyValueError,
-    "A TLS configuration that cannot be built; the text says why."
-);
-create_exception!(_native, TlsError, PyException, "The end of a TLS session; the text says why.");
-create_exception!(_native, NotTlsError, TlsError, "The peer speaks something else than TLS.");
+create_exception!(_native, TlsConfigError, PyValueError, "The TLS configuration is invalid.");
+create_exception!(_native, TlsError, PyException, "The TLS session failed.");
+create_exception!(_native, NotTlsError, TlsError, "The peer does not speak TLS.");
 
-fn refused(error: tls::TlsConfigError) -> PyErr {
+fn config_error(error: tls::TlsConfigError) -> PyErr {
     TlsConfigError::new_err(error.to_string())
 }
 
-fn ended(error: tls::TlsError) -> PyErr {
+fn session_error(error: tls::TlsError) -> PyErr {
     let text = error.to_string();
     if error.is_not_tls() {
         NotTlsError::new_err(text)
@@ -30,16 +25,16 @@ fn ended(error: tls::TlsError) -> PyErr {
     }
 }
 
-/// What the sessions of one listener share: certificates, roots, tickets.
+/// Certificates, roots and session ticket state shared by a listener's sessions.
 #[pyclass(frozen)]
 pub struct TlsServer(tls::TlsServer);
 
 #[pymethods]
 impl TlsServer {
-    /// Reads the files and checks the names; raises TlsConfigError with the reference's text.
+    /// Loads and validates the configuration. Raises TlsConfigError with nats-server's message.
     #[new]
     #[pyo3(signature = (*, certificates, ca_file, verify, min_version, cipher_suites, curves, pinned_certs))]
-    #[expect(clippy::too_many_arguments, reason = "keyword arguments of Python")]
+    #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
     fn new(
         py: Python<'_>,
         certificates: Vec<(PathBuf, PathBuf)>,
@@ -55,30 +50,30 @@ impl TlsServer {
             certificates,
             ca_pem: ca_file,
             verify,
-            min_version: tls::MinVersion::parse(min_version).map_err(refused)?,
+            min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,
             cipher_suites,
             curves,
-            pinned_sha256: pins.map_err(refused)?,
+            pinned_sha256: pins.map_err(config_error)?,
         };
-        py.detach(|| tls::TlsServer::build(&spec)).map(Self).map_err(refused)
+        py.detach(|| tls::TlsServer::build(&spec)).map(Self).map_err(config_error)
     }
 
     /// Starts the server's side of a session.
     fn accept(&self) -> PyResult<TlsSession> {
-        self.0.accept().map(|session| TlsSession { session: Some(session) }).map_err(ended)
+        self.0.accept().map(|session| TlsSession { session: Some(session) }).map_err(session_error)
     }
 }
 
-/// What the sessions that are dialled with one configuration share.
+/// Configuration shared by outbound sessions.
 #[pyclass(frozen)]
 pub struct TlsClient(tls::TlsClient);
 
 #[pymethods]
 impl TlsClient {
-    /// Reads the files and checks the names; raises TlsConfigError with the reference's text.
+    /// Loads and validates the configuration. Raises TlsConfigError with nats-server's message.
     #[new]
     #[pyo3(signature = (*, certificates, ca_file, insecure, min_version, cipher_suites, curves, pinned_certs))]
-    #[expect(clippy::too_many_arguments, reason = "keyword arguments of Python")]
+    #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
     fn new(
         py: Python<'_>,
         certificates: Vec<(PathBuf, PathBuf)>,
@@ -94,142 +89,141 @@ impl TlsClient {
             certificates,
             ca_pem: ca_file,
             insecure,
-            min_version: tls::MinVersion::parse(min_version).map_err(refused)?,
+            min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,
             cipher_suites,
             curves,
-            pinned_sha256: pins.map_err(refused)?,
+            pinned_sha256: pins.map_err(config_error)?,
         };
-        py.detach(|| tls::TlsClient::build(&spec)).map(Self).map_err(refused)
+        py.detach(|| tls::TlsClient::build(&spec)).map(Self).map_err(config_error)
     }
 
-    /// Starts the session of a connection to a host, by name or address; its first flight waits in the output.
+    /// Starts a client session for a host name or IP address. The ClientHello is queued as output.
     fn dial(&self, host: &str) -> PyResult<TlsSession> {
-        self.0.dial(host).map(|session| TlsSession { session: Some(session) }).map_err(ended)
+        self.0.dial(host).map(|session| TlsSession { session: Some(session) }).map_err(session_error)
     }
 }
 
-/// One TLS connection without its socket. Empty once the engine has taken it over.
+/// A sans-IO TLS session. Unusable after the handover to the engine.
 #[pyclass]
 pub struct TlsSession {
     session: Option<tls::TlsSession>,
 }
 
 impl TlsSession {
-    /// Takes the session out, for the engine. `None` if that happened before.
+    /// Moves the session out for the handover. Returns `None` if it was already taken.
     pub fn take(&mut self) -> Option<tls::TlsSession> {
         self.session.take()
     }
 
-    fn held(&self) -> PyResult<&tls::TlsSession> {
+    fn session(&self) -> PyResult<&tls::TlsSession> {
         self.session.as_ref().ok_or_else(handed_over)
     }
 
-    fn held_mut(&mut self) -> PyResult<&mut tls::TlsSession> {
+    fn session_mut(&mut self) -> PyResult<&mut tls::TlsSession> {
         self.session.as_mut().ok_or_else(handed_over)
     }
 }
 
-/// The error of using a session that the engine has.
+/// Returns the error for using a session after its handover.
 pub fn handed_over() -> PyErr {
     PyRuntimeError::new_err("the TLS session was handed over")
 }
 
 #[pymethods]
 impl TlsSession {
-    /// Takes ciphertext from the peer. After TlsError `take_output` may still hold the alert to send.
+    /// Processes ciphertext from the peer. After a TlsError, `take_output` may return an alert to send.
     fn receive(&mut self, py: Python<'_>, data: &[u8]) -> PyResult<()> {
-        let session = self.held_mut()?;
-        py.detach(|| session.receive(data)).map_err(ended)
+        let session = self.session_mut()?;
+        py.detach(|| session.receive(data)).map_err(session_error)
     }
 
-    /// Takes the ciphertext that waits to be sent.
+    /// Takes the pending ciphertext.
     fn take_output<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let mut output = Vec::new();
-        self.held_mut()?.take_output(&mut output);
+        self.session_mut()?.take_output(&mut output);
         Ok(PyBytes::new(py, &output))
     }
 
     /// Takes the plaintext that was received.
     fn read_plain<'py>(&mut self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
         let mut plain = Vec::new();
-        self.held_mut()?.read_plain(&mut plain);
+        self.session_mut()?.read_plain(&mut plain);
         Ok(PyBytes::new(py, &plain))
     }
 
-    /// Puts plaintext back that was read too far.
+    /// Pushes plaintext back for the next read.
     fn unread_plain(&mut self, data: &[u8]) -> PyResult<()> {
-        self.held_mut()?.unread_plain(data);
+        self.session_mut()?.unread_plain(data);
         Ok(())
     }
 
-    /// Encrypts plaintext; the ciphertext waits in the output.
+    /// Encrypts `data` and queues it as output.
     fn write_plain(&mut self, py: Python<'_>, data: &[u8]) -> PyResult<()> {
-        let session = self.held_mut()?;
-        py.detach(|| session.write_plain(data)).map_err(ended)
+        let session = self.session_mut()?;
+        py.detach(|| session.write_plain(data)).map_err(session_error)
     }
 
-    /// Says that nothing more will be sent.
+    /// Queues a `close_notify` alert.
     fn close_notify(&mut self) -> PyResult<()> {
-        self.held_mut()?.close_notify();
+        self.session_mut()?.close_notify();
         Ok(())
     }
 
-    /// Whether the handshake is not complete yet.
+    /// Whether the handshake is in progress.
     #[getter]
     fn handshaking(&self) -> PyResult<bool> {
-        Ok(self.held()?.is_handshaking())
+        Ok(self.session()?.is_handshaking())
     }
 
-    /// Whether the peer said that it will send nothing more.
+    /// Whether the peer sent `close_notify`.
     #[getter]
     fn peer_closed(&self) -> PyResult<bool> {
-        Ok(self.held()?.is_peer_closed())
+        Ok(self.session()?.is_peer_closed())
     }
 
     /// Whether the input so far ends inside a record.
     #[getter]
     fn mid_record(&self) -> PyResult<bool> {
-        Ok(self.held()?.is_mid_record())
+        Ok(self.session()?.is_mid_record())
     }
 
     /// Whether an earlier session was resumed.
     #[getter]
     fn resumed(&self) -> PyResult<bool> {
-        Ok(self.held()?.is_resumed())
+        Ok(self.session()?.is_resumed())
     }
 
-    /// `1.2` or `1.3`; empty before it is agreed.
+    /// `1.2` or `1.3`; empty until negotiated.
     #[getter]
     fn version(&self) -> PyResult<&'static str> {
-        Ok(self.held()?.version().unwrap_or_default())
+        Ok(self.session()?.version().unwrap_or_default())
     }
 
-    /// The cipher suite as monitoring names it; empty before it is agreed.
+    /// The cipher suite name used in monitoring; empty until negotiated.
     #[getter]
     fn cipher(&self) -> PyResult<&'static str> {
-        Ok(self.held()?.cipher().unwrap_or_default())
+        Ok(self.session()?.cipher().unwrap_or_default())
     }
 
-    /// The peer's own certificate, None if it showed none.
+    /// The peer's leaf certificate, if any.
     #[getter]
     fn peer_certificate_der<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        Ok(self.held()?.peer_certificate_der().map(|der| PyBytes::new(py, &der)))
+        Ok(self.session()?.peer_certificate_der().map(|der| PyBytes::new(py, &der)))
     }
 
-    /// The chain that the peer showed, its own certificate first.
+    /// The peer's certificate chain, leaf first.
     #[getter]
     fn peer_certificates_der<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
-        Ok(self.held()?.peer_certificates_der().iter().map(|der| PyBytes::new(py, der)).collect())
+        Ok(self.session()?.peer_certificates_der().iter().map(|der| PyBytes::new(py, der)).collect())
     }
 }
 
-/// SHA-256 of a certificate's SubjectPublicKeyInfo, None if it is no certificate.
+/// Returns the SHA-256 of a certificate's SubjectPublicKeyInfo, or None if it cannot be parsed.
 #[pyfunction]
 fn spki_sha256<'py>(py: Python<'py>, certificate_der: &[u8]) -> Option<Bound<'py, PyBytes>> {
     tls::spki_sha256(certificate_der).map(|hash| PyBytes::new(py, &hash))
 }
 
-/// Adds what is defined here to the module.
 pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     module.add_class::<TlsServer>()?;

@@ -1,18 +1,18 @@
-//! Views as tuples; `services/shared/engine/views.py` names their members.
+//! Converts monitoring views to tuples. `services/shared/engine/views.py` names their fields.
 
 use natsfleet_core::imports::Sampling;
+use natsfleet_core::monitoring::{AccountView, ConnView, PendingRequestView, SubView};
 use natsfleet_core::totals::Totals;
-use natsfleet_core::view::{AccountView, ConnView, OpenRequest, SubView};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 
-use crate::events::{came_in, four};
+use crate::events::{accept_tuple, traffic_tuple};
 
-/// `(cid, account, traffic, stalls, subs, pending, opened_ns, last_in_ns, rtt_ns, about, arrival)`
+/// `(cid, account, traffic, stalls, subs, pending, opened_ns, last_in_ns, rtt_ns, metadata, accept_info)`
 pub fn conn<'py>(py: Python<'py>, view: &ConnView) -> PyResult<Bound<'py, PyAny>> {
-    let about = PyBytes::new(py, &view.about);
-    let arrival = view.arrival.as_deref().map(|a| came_in(py, a));
-    let traffic = four(&view.traffic);
+    let metadata = PyBytes::new(py, &view.metadata);
+    let accept_info = view.accept_info.as_deref().map(|a| accept_tuple(py, a));
+    let traffic = traffic_tuple(&view.traffic);
     let (stalls, subs, pending) = (view.stalls, view.subs, view.pending);
     (
         view.cid,
@@ -24,8 +24,8 @@ pub fn conn<'py>(py: Python<'py>, view: &ConnView) -> PyResult<Bound<'py, PyAny>
         view.opened_ns,
         view.last_in_ns,
         view.rtt_ns,
-        about,
-        arrival,
+        metadata,
+        accept_info,
     )
         .into_pyobject(py)
         .map(Bound::into_any)
@@ -38,28 +38,37 @@ pub fn sub<'py>(py: Python<'py>, view: &SubView) -> PyResult<Bound<'py, PyAny>> 
     (view.cid, view.account, subject, queue, sid, view.delivered, view.max).into_pyobject(py).map(Bound::into_any)
 }
 
-/// `(number, conns, traffic, slow_consumers, (subs, inserts, removes, matches, hits, remembered, fanout_max, fanout_total))`
+/// `(number, conns, traffic, slow_consumers, (subs, inserts, removes, matches, hits, cached, fanout_max,
+/// fanout_total))`
 pub fn account<'py>(py: Python<'py>, view: &AccountView) -> PyResult<Bound<'py, PyAny>> {
-    let l = &view.lookups;
-    let lookups = (l.subs, l.inserts, l.removes, l.matches, l.hits, l.remembered, l.fanout_max, l.fanout_total);
-    (view.number, view.conns, four(&view.traffic), view.slow_consumers, lookups).into_pyobject(py).map(Bound::into_any)
+    let l = &view.sublist;
+    let lookups = (l.subs, l.inserts, l.removes, l.matches, l.hits, l.cached, l.fanout_max, l.fanout_total);
+    (view.id, view.conns, traffic_tuple(&view.traffic), view.slow_consumers, lookups)
+        .into_pyobject(py)
+        .map(Bound::into_any)
 }
 
-/// `(subject, asking account, reply, shared, latency)`, where latency is `(results, percentage)`
-pub fn open_request<'py>(py: Python<'py>, open: &OpenRequest) -> PyResult<Bound<'py, PyAny>> {
-    let latency = open.latency.as_ref().map(|latency| {
+/// `(subject, requester account, reply, shared, latency)`, where latency is `(results, percentage)`
+pub fn pending_request<'py>(py: Python<'py>, request: &PendingRequestView) -> PyResult<Bound<'py, PyAny>> {
+    let latency = request.latency.as_ref().map(|latency| {
         let percent = match latency.sampling {
             Sampling::Percent(percent) => Some(percent),
             Sampling::Headers => None,
         };
         (PyBytes::new(py, &latency.results), percent)
     });
-    (PyBytes::new(py, &open.subject), open.asker, PyBytes::new(py, &open.reply), open.shared, latency)
+    (
+        PyBytes::new(py, &request.subject),
+        request.requester_account,
+        PyBytes::new(py, &request.reply),
+        request.shared,
+        latency,
+    )
         .into_pyobject(py)
         .map(Bound::into_any)
 }
 
-/// The counters of the whole engine by name, at the time `now_ns` of its clock.
+/// Returns the engine-wide counters by name, with the engine time `now_ns`.
 pub fn totals<'py>(py: Python<'py>, totals: &Totals, now_ns: u64) -> PyResult<Bound<'py, PyDict>> {
     let dict = PyDict::new(py);
     dict.set_item("in_msgs", totals.traffic.in_msgs)?;
@@ -71,17 +80,17 @@ pub fn totals<'py>(py: Python<'py>, totals: &Totals, now_ns: u64) -> PyResult<Bo
     dict.set_item("routed_out_msgs", totals.routed.out_msgs)?;
     dict.set_item("routed_out_bytes", totals.routed.out_bytes)?;
     dict.set_item("slow_consumers", totals.slow_consumers)?;
-    dict.set_item("stale_connections", totals.stale_connections.all())?;
+    dict.set_item("stale_connections", totals.stale_connections.total())?;
     for (name, kinds) in [("slow_consumers", &totals.newly_slow), ("stale_connections", &totals.stale_connections)] {
         dict.set_item(format!("{name}_clients"), kinds.clients)?;
         dict.set_item(format!("{name}_routes"), kinds.routes)?;
         dict.set_item(format!("{name}_gateways"), kinds.gateways)?;
-        dict.set_item(format!("{name}_leafs"), kinds.leafs)?;
+        dict.set_item(format!("{name}_leafs"), kinds.leafnodes)?;
     }
     dict.set_item("subscriptions", totals.subs)?;
     dict.set_item("connections", totals.conns)?;
-    dict.set_item("total_connections", totals.conns_ever)?;
-    dict.set_item("stuck_bytes", totals.stuck_bytes)?;
+    dict.set_item("total_connections", totals.total_conns)?;
+    dict.set_item("stuck_bytes", totals.backlog_bytes)?;
     dict.set_item("stalled", totals.stalled)?;
     dict.set_item("flush_stalls", totals.flush_stalls)?;
     dict.set_item("punts", totals.punts)?;

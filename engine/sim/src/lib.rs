@@ -1,26 +1,23 @@
-//! Seeded simulation of the core: many clients doing random things to one engine, held to a deliberately naive model.
+//! Deterministic simulation of the core engine: random clients, checked against a simple reference model.
 //!
-//! ```text
-//! operations ── what a client says, and how it spells it     model ── what should come of it: lists and loops
-//!       └────────────────── world ──────────────────────────────┘
-//!            feeds the engine in any pieces, plays the sockets, compares after every step
-//! ```
+//! `operations` generates client input and `model` predicts its effects. `world` feeds the engine in random chunks,
+//! simulates the sockets and compares both after every step.
 //!
-//! Everything follows from one seed, so a failure is repeated by its number (`seeds.txt` keeps those that mattered).
-//! `targets` are the bodies of the fuzz targets, here so that the committed corpus is replayed by an ordinary test.
+//! A run depends only on its seed, so failures are reproducible; `seeds.txt` lists the regression seeds. `targets`
+//! holds the fuzz target bodies, so that a normal test can replay the committed corpus.
 #![forbid(unsafe_code)]
 
-pub mod chance;
+pub mod rng;
 
 mod client;
-pub mod groups;
 mod model;
 mod operations;
 mod output;
+mod permissions;
 mod plan;
-mod rights;
+pub mod raft;
+mod socket;
 pub mod targets;
-mod wire;
 mod world;
 
-pub use world::{simulate, Failure, Outcome, Size};
+pub use world::{simulate, Failure, Outcome, SimConfig};

@@ -1,4 +1,4 @@
-//! The naive model: lists of clients and subscriptions, walked from the start for every message.
+//! The reference model: plain lists of clients and subscriptions, scanned for every message.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use crate::client::{Client, Subscription};
 use crate::operations::{Message, Operation};
 use crate::plan::{Delivery, Plan};
 
-/// Everybody who is connected.
+/// The expected state of the server.
 #[derive(Debug, Default)]
 pub struct Model {
     pub clients: BTreeMap<u64, Client>,
@@ -21,7 +21,7 @@ pub struct Model {
     pub imports: Vec<StreamImport>,
 }
 
-/// Subjects of one account that subscriptions of another get behind a prefix.
+/// A stream import: the importer receives the exporter's subjects under a prefix.
 #[derive(Debug, Clone)]
 pub struct StreamImport {
     pub importer: u32,
@@ -34,7 +34,7 @@ fn err(text: &str) -> Vec<u8> {
     format!("-ERR '{text}'\r\n").into_bytes()
 }
 
-fn quoted(bytes: &[u8]) -> String {
+fn quote(bytes: &[u8]) -> String {
     format!("\"{}\"", String::from_utf8_lossy(bytes))
 }
 
@@ -43,18 +43,18 @@ fn has_empty_token(subject: &[u8]) -> bool {
 }
 
 impl Model {
-    /// What `operation` of a client should lead to. Effects on the client itself have happened when this returns;
-    /// deliveries are made by `deliver`.
+    /// Returns the expected effects of a client's operation. Effects on the client are applied now; deliveries are
+    /// applied by `deliver`.
     pub fn plan(&mut self, cid: u64, operation: &Operation, now_ns: u64) -> Plan {
         let mut plan = Plan::default();
         let Some(client) = self.clients.get_mut(&cid) else { return plan };
-        let verbose = client.wishes.verbose;
+        let verbose = client.options.verbose;
         match operation {
             Operation::Ping => plan.before.push(b"PONG\r\n".to_vec()),
-            Operation::Pong | Operation::Idle(b"+OK\r\n" | b"info {}\r\n" | b"INFO {\"a\":1}\r\n") => {}
-            Operation::Idle(_) => plan.before.extend(verbose.then(|| b"+OK\r\n".to_vec())),
-            Operation::Connect => plan.asks = true,
-            Operation::Wrong(_, text) => {
+            Operation::Pong | Operation::NoOp(b"+OK\r\n" | b"info {}\r\n" | b"INFO {\"a\":1}\r\n") => {}
+            Operation::NoOp(_) => plan.before.extend(verbose.then(|| b"+OK\r\n".to_vec())),
+            Operation::Connect => plan.needs_admission = true,
+            Operation::Invalid(_, text) => {
                 plan.before.extend(text.map(err));
                 plan.closes = true;
             }
@@ -75,7 +75,7 @@ impl Model {
 
     fn publish(&mut self, cid: u64, message: &Message, now_ns: u64, plan: &mut Plan) {
         let Some(client) = self.clients.get_mut(&cid) else { return };
-        if message.header_bytes.is_some() && !client.wishes.headers {
+        if message.header_bytes.is_some() && !client.options.headers {
             plan.closes = true;
             return;
         }
@@ -87,90 +87,92 @@ impl Model {
         }
         let (subject, reply) = (&message.subject, &message.reply);
         if [&b"_R_."[..], b"_GR_.", b"$JS.ACK."].iter().any(|reserved| reply.starts_with(reserved)) {
-            let text = format!("Permissions Violation for Publish with Reply of {}", quoted(reply));
+            let text = format!("Permissions Violation for Publish with Reply of {}", quote(reply));
             plan.before.push(err(&text));
             plan.violations.push((Violation::Reply, reply.clone(), Vec::new()));
             return;
         }
         let reserved = subject.starts_with(b"_GR_.") || subject.starts_with(b"$NRG.");
         if reserved || !(client.can_publish(subject) || client.take_reply(subject, now_ns)) {
-            plan.before.push(err(&format!("Permissions Violation for Publish to {}", quoted(subject))));
+            plan.before.push(err(&format!("Permissions Violation for Publish to {}", quote(subject))));
             plan.violations.push((Violation::Publish, subject.clone(), Vec::new()));
             return;
         }
-        let wishes = client.wishes;
-        if wishes.pedantic && (!subject::is_valid(subject) || subject::has_wildcard(subject)) {
+        let options = client.options;
+        if options.pedantic && (!subject::is_valid(subject) || subject::has_wildcard(subject)) {
             plan.before.push(err(errors::INVALID_PUBLISH_SUBJECT));
         }
-        plan.before.extend(wishes.verbose.then(|| b"+OK\r\n".to_vec()));
+        plan.before.extend(options.verbose.then(|| b"+OK\r\n".to_vec()));
         (plan.number, plan.reply) = (message.number, reply.clone());
         if !has_empty_token(subject) {
-            self.address(cid, account, message, plan);
+            self.route(cid, account, message, plan);
         }
-        if plan.plain.is_empty() && plan.groups.is_empty() && wishes.no_responders && !reply.is_empty() {
+        if plan.plain.is_empty() && plan.groups.is_empty() && options.no_responders && !reply.is_empty() {
             let client = &self.clients[&cid];
-            let hears = |sub: &&Subscription| sub.queue.is_none() && subject::matches(&sub.subject, reply);
-            plan.after = client.subs.iter().filter(hears).map(|sub| no_responders(sub, message)).collect();
+            let matches_reply = |sub: &&Subscription| sub.queue.is_none() && subject::matches(&sub.subject, reply);
+            plan.after = client.subs.iter().filter(matches_reply).map(|sub| no_responders(sub, message)).collect();
         }
     }
 
-    fn address(&self, from: u64, account: u32, message: &Message, plan: &mut Plan) {
+    fn route(&self, from: u64, account: u32, message: &Message, plan: &mut Plan) {
         let mut groups: BTreeMap<Vec<u8>, Vec<Delivery>> = BTreeMap::new();
-        let mut address = |queue: &Option<Vec<u8>>, delivery: Delivery| match queue {
+        let mut add_delivery = |queue: &Option<Vec<u8>>, delivery: Delivery| match queue {
             Some(queue) => groups.entry(queue.clone()).or_default().push(delivery),
             None => plan.plain.push(delivery),
         };
-        let mut places = vec![(account, message.clone())];
+        let mut targets = vec![(account, message.clone())];
         for import in &self.imports {
             if import.exporter == account && subject::matches(&import.subject, &message.subject) {
                 let local = [&import.prefix[..], b".", &message.subject].concat();
-                places.push((import.importer, Message { subject: local, ..message.clone() }));
+                targets.push((import.importer, Message { subject: local, ..message.clone() }));
             }
         }
-        for (place, message) in &places {
-            self.address_in(from, *place, account, message, &mut address);
+        for (target_account, message) in &targets {
+            self.route_in_account(from, *target_account, account, message, &mut add_delivery);
         }
         plan.groups = groups.into_values().collect();
     }
 
-    /// Addresses what an account's subscriptions get under this subject; it counts in the account of the publisher.
-    fn address_in(
+    /// Plans deliveries to the subscriptions of `target_account`. The traffic counts towards the publisher's `account`.
+    fn route_in_account(
         &self,
         from: u64,
-        place: u32,
+        target_account: u32,
         account: u32,
         message: &Message,
-        address: &mut impl FnMut(&Option<Vec<u8>>, Delivery),
+        add_delivery: &mut impl FnMut(&Option<Vec<u8>>, Delivery),
     ) {
-        for client in self.clients.values().filter(|client| client.account == place) {
-            if client.cid == from && !client.wishes.echo {
+        for client in self.clients.values().filter(|client| client.account == target_account) {
+            if client.cid == from && !client.options.echo {
                 continue;
             }
             for sub in client.subs.iter().filter(|sub| subject::matches(&sub.subject, &message.subject)) {
-                let denied = |rights: &crate::rights::Rights| rights.denies(&message.subject, sub.queue.as_deref());
-                let filtered = subject::has_wildcard(&sub.subject) && client.rights.as_ref().is_some_and(denied);
+                let denied = |permissions: &crate::permissions::ModelPermissions| {
+                    permissions.denies(&message.subject, sub.queue.as_deref())
+                };
+                let filtered = subject::has_wildcard(&sub.subject) && client.permissions.as_ref().is_some_and(denied);
                 if !filtered {
-                    let made = delivery(client.cid, sub, message, client.wishes.headers);
-                    address(&sub.queue, Delivery { account, ..made });
+                    let base = delivery(client.cid, sub, message, client.options.headers);
+                    add_delivery(&sub.queue, Delivery { account, ..base });
                 }
             }
         }
-        for (_, sub) in self.internal.iter().filter(|(number, _)| *number == place) {
+        for (_, sub) in self.internal.iter().filter(|(number, _)| *number == target_account) {
             if subject::matches(&sub.subject, &message.subject) {
-                address(&sub.queue, Delivery { account, ..delivery(0, sub, message, true) });
+                add_delivery(&sub.queue, Delivery { account, ..delivery(0, sub, message, true) });
             }
         }
     }
 
-    /// The control plane publishes.
+    /// Returns the expected effects of a control plane publish.
     pub fn plan_internal(&self, account: u32, message: &Message) -> Plan {
         let mut plan = Plan { number: message.number, reply: message.reply.clone(), ..Plan::default() };
         let mut groups: BTreeMap<Vec<u8>, Vec<Delivery>> = BTreeMap::new();
         if has_empty_token(&message.subject) {
             return plan;
         }
-        self.address(0, account, message, &mut plan);
-        // The control plane does not hear itself.
+        self.route(0, account, message, &mut plan);
+        // The control plane does not receive its own messages.
         plan.plain.retain(|delivery| delivery.cid != 0);
         for (at, mut group) in std::mem::take(&mut plan.groups).into_iter().enumerate() {
             group.retain(|delivery| delivery.cid != 0);
@@ -180,7 +182,7 @@ impl Model {
         plan
     }
 
-    /// A message was delivered.
+    /// Applies a delivery to the counters, subscription limits and response permissions.
     pub fn deliver(&mut self, delivery: &Delivery, reply: &[u8], now_ns: u64) {
         if delivery.cid == 0 {
             if let Some((_, sub)) = self.internal.iter_mut().find(|(_, sub)| sub.sid == delivery.sid) {
@@ -198,15 +200,15 @@ impl Model {
             sub.delivered += 1;
         }
         client.subs.retain(|sub| sub.max == 0 || sub.delivered < sub.max);
-        client.note_reply(reply, now_ns);
+        client.grant_reply(reply, now_ns);
     }
 }
 
 fn subscribe(client: &mut Client, subject: &[u8], queue: Option<&[u8]>, sid: &[u8], plan: &mut Plan) {
-    let permitted = client.rights.as_ref().is_none_or(|rights| rights.can_subscribe(subject, queue));
+    let permitted = client.permissions.as_ref().is_none_or(|permissions| permissions.can_subscribe(subject, queue));
     if !permitted || queue == Some(b"_sys_") {
-        let using = queue.map(|queue| format!(" using queue {}", quoted(queue))).unwrap_or_default();
-        plan.before.push(err(&format!("Permissions Violation for Subscription to {}{using}", quoted(subject))));
+        let using = queue.map(|queue| format!(" using queue {}", quote(queue))).unwrap_or_default();
+        plan.before.push(err(&format!("Permissions Violation for Subscription to {}{using}", quote(subject))));
         plan.violations.push((Violation::Subscribe, subject.to_vec(), queue.unwrap_or_default().to_vec()));
         return;
     }
@@ -222,7 +224,7 @@ fn subscribe(client: &mut Client, subject: &[u8], queue: Option<&[u8]>, sid: &[u
         let (subject, queue, sid) = (subject.to_vec(), queue.map(<[u8]>::to_vec), sid.to_vec());
         client.subs.push(Subscription { subject, queue, sid, delivered: 0, max: 0 });
     }
-    plan.before.extend(client.wishes.verbose.then(|| b"+OK\r\n".to_vec()));
+    plan.before.extend(client.options.verbose.then(|| b"+OK\r\n".to_vec()));
 }
 
 fn delivery(cid: u64, sub: &Subscription, message: &Message, headers: bool) -> Delivery {

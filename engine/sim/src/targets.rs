@@ -1,32 +1,36 @@
-//! The bodies of the fuzz targets (`engine/fuzz`). Each takes any bytes and panics when a promise of the core is broken.
+//! Bodies of the fuzz targets (`engine/fuzz`). Each takes arbitrary bytes and panics if an invariant is violated.
 //!
-//! They are ordinary functions, so that the committed corpus is replayed by `cargo test` without a fuzzer.
+//! They are plain functions, so `cargo test` can replay the committed corpus without a fuzzer.
 
 use std::sync::Arc;
 
-use natsfleet_core::codec::client::{next_frame, Limits, Next};
-use natsfleet_core::conn::{Admission, Wishes};
+use natsfleet_core::conn::{Admission, ConnectOptions};
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::errors::CloseReason;
 use natsfleet_core::event::Event;
-use natsfleet_core::imports::{Answers, Imports, LatencySpec, Sampling, ServiceSpec, StreamSpec};
-use natsfleet_core::s2::{Effort, Packer, Reader, S2Error, CHUNK_PLAIN_BYTES_MAX};
-use natsfleet_core::ws::{Flate, WsCodec, WsError, WsOptions, INFLATED_PAUSE_BYTES};
+use natsfleet_core::imports::{Imports, LatencySpec, ResponseType, Sampling, ServiceImportSpec, StreamImportSpec};
+use natsfleet_core::protocol::client::{next_frame, Limits, Parsed};
+use natsfleet_core::s2::{Level, Reader, S2Error, Writer, CHUNK_PLAIN_BYTES_MAX};
+use natsfleet_core::websocket::{Flate, WsCodec, WsError, WsOptions, INFLATED_PAUSE_BYTES};
 
-use crate::output::items;
+use crate::output::parse_frames;
 
 /// Longer inputs only cost time.
 const INPUT_MAX: usize = 16 << 10;
 
-/// What a client sends, parsed whole and byte by byte, and fed to an engine both ways: the same must come of it.
+/// Checks that the parser and engine treat client input the same whether it arrives at once or byte by byte.
 ///
-/// The first byte says what the client wished for in CONNECT.
+/// The first byte selects the CONNECT options.
 pub fn client_parser(data: &[u8]) {
     let Some((&flags, input)) = data.get(..data.len().min(INPUT_MAX)).and_then(<[u8]>::split_first) else { return };
     parse_both_ways(input);
-    let whole = dialogue(flags, input, input.len().max(1));
-    let bytes = dialogue(flags, input, 1);
-    assert_eq!(String::from_utf8_lossy(&whole.output), String::from_utf8_lossy(&bytes.output), "whole, byte by byte");
+    let whole = run_session(flags, input, input.len().max(1));
+    let bytes = run_session(flags, input, 1);
+    assert_eq!(
+        String::from_utf8_lossy(&whole.output),
+        String::from_utf8_lossy(&bytes.output),
+        "output differs when fed byte by byte"
+    );
     assert_eq!(whole.closed, bytes.closed);
 }
 
@@ -39,69 +43,71 @@ fn parse_both_ways(input: &[u8]) {
         for end in start..=input.len() {
             let part = next_frame(&input[start..end], &limits);
             match (&part, &whole) {
-                (Next::Need(bytes), _) => {
-                    assert!(*bytes > end - start, "{bytes} bytes needed of {}", end - start);
+                (Parsed::Incomplete(bytes), _) => {
+                    assert!(*bytes > end - start, "parser needs {bytes} bytes but already has {}", end - start);
                     needed = needed.max(*bytes);
-                    assert!(end < input.len() || matches!(whole, Next::Need(_)));
+                    assert!(end < input.len() || matches!(whole, Parsed::Incomplete(_)));
                     continue;
                 }
-                (Next::Frame(..), Next::Frame(..)) => assert!(end - start >= needed, "a frame of less than it needed"),
-                (Next::Fault(..), Next::Fault(..)) => {}
-                _ => panic!("{part:?} of a part, {whole:?} of the whole"),
+                (Parsed::Frame(..), Parsed::Frame(..)) => {
+                    assert!(end - start >= needed, "frame is shorter than the parser requested")
+                }
+                (Parsed::Error(..), Parsed::Error(..)) => {}
+                _ => panic!("prefix parsed as {part:?}, full input as {whole:?}"),
             }
             assert_eq!(part, whole);
             break;
         }
         match whole {
-            Next::Frame(_, used) => start += used,
-            Next::Need(_) | Next::Fault(_) => return,
+            Parsed::Frame(_, used) => start += used,
+            Parsed::Incomplete(_) | Parsed::Error(_) => return,
         }
     }
 }
 
 #[derive(Debug, Default)]
-struct Dialogue {
+struct Session {
     output: Vec<u8>,
     closed: Option<CloseReason>,
 }
 
-fn wishes(flags: u8) -> Wishes {
+fn connect_options(flags: u8) -> ConnectOptions {
     let is = |bit: u8| flags & 1 << bit != 0;
-    Wishes { verbose: is(0), pedantic: is(1), echo: is(2), headers: is(3), no_responders: is(4) }
+    ConnectOptions { verbose: is(0), pedantic: is(1), echo: is(2), headers: is(3), no_responders: is(4) }
 }
 
-/// What one client is told when it sends `input` in pieces of this size.
-fn dialogue(flags: u8, input: &[u8], piece: usize) -> Dialogue {
+/// Feeds `input` to an engine in chunks of the given size and returns what the client observes.
+fn run_session(flags: u8, input: &[u8], chunk: usize) -> Session {
     let settings = Settings { control_line_max: 256, ..Settings::default() };
     let mut engine = Engine::new(settings, 1);
     engine.install_account(0, None);
     let admission =
-        Admission { cid: 1, wishes: wishes(flags), payload_max: 4096, subs_max: 50, ..Admission::default() };
+        Admission { cid: 1, options: connect_options(flags), payload_max: 4096, subs_max: 50, ..Admission::default() };
     let slot = engine.open(admission.clone(), 1);
-    let mut dialogue = Dialogue::default();
+    let mut session = Session::default();
     let mut partial = Vec::new();
-    for piece in input.chunks(piece) {
-        partial.extend_from_slice(piece);
+    for chunk in input.chunks(chunk) {
+        partial.extend_from_slice(chunk);
         let mut at = 0;
         while at < partial.len() {
             let fed = engine.feed(slot, &partial, at, 1);
             at += fed.used;
-            take_output(&mut engine, slot, &partial, &mut dialogue.output);
+            take_output(&mut engine, slot, &partial, &mut session.output);
             while let Some(event) = engine.events().pop() {
                 match event {
                     Event::Connect { .. } => drop(engine.readmit(1, admission.clone(), 1)),
-                    Event::Closed { reason, .. } => dialogue.closed = Some(reason),
+                    Event::Closed { reason, .. } => session.closed = Some(reason),
                     _ => {}
                 }
             }
-            take_output(&mut engine, slot, &partial, &mut dialogue.output);
+            take_output(&mut engine, slot, &partial, &mut session.output);
             if fed.need != 0 {
                 break;
             }
         }
         partial.drain(..at);
     }
-    dialogue
+    session
 }
 
 fn take_output(engine: &mut Engine, slot: u32, input: &[u8], output: &mut Vec<u8>) {
@@ -111,25 +117,25 @@ fn take_output(engine: &mut Engine, slot: u32, input: &[u8], output: &mut Vec<u8
         true
     });
     let pending = conn.out().pending();
-    engine.wrote(slot, pending);
+    engine.record_written(slot, pending);
     let mut touched = Vec::new();
-    engine.take_touched(&mut touched);
+    engine.take_dirty(&mut touched);
     for slot in touched {
         engine.flushed(slot, input, 1);
     }
 }
 
-/// Bytes as instructions: several clients that talk, read and leave in any order. Limits hold, and nothing is left.
+/// Interprets bytes as clients sending, reading and disconnecting. Checks that limits hold and nothing leaks.
 pub fn engine_feed(data: &[u8]) {
-    Crowd::new().run(&data[..data.len().min(INPUT_MAX)]);
+    FeedFuzzer::new().run(&data[..data.len().min(INPUT_MAX)]);
 }
 
-const CROWD: u64 = 4;
+const CLIENTS: u64 = 4;
 const PENDING_MAX: usize = 20_000;
 const PENDING_TOTAL_MAX: usize = 60_000;
 
-/// The clients of `engine_feed`. An instruction is a byte that says who does what, and what it needs after it.
-struct Crowd {
+/// State of `engine_feed`. Each instruction is a byte that selects a client and action, followed by its operands.
+struct FeedFuzzer {
     engine: Engine,
     clients: Vec<Option<Client>>,
     next_cid: u64,
@@ -140,26 +146,30 @@ struct Client {
     cid: u64,
     slot: u32,
     partial: Vec<u8>,
-    /// Everything that it was sent, as far as it was not cut into items yet.
+    /// Received output not yet parsed into frames.
     unread: Vec<u8>,
-    gone: bool,
+    closed: bool,
 }
 
-/// Both accounts import from each other, even requests that come back for ever.
+/// Builds mutual imports between the two accounts, including service import cycles.
 fn imports(exporter: u32) -> Imports {
     let streams = [("a.*", "b.$1"), ("c", "a"), ("x.>", "x.>")];
-    let services = [("a", "b", Answers::Single), ("b", "a", Answers::Stream), ("svc", "local.*", Answers::Single)];
-    let stream = |(subject, to): (&str, &str)| StreamSpec {
+    let services = [
+        ("a", "b", ResponseType::Singleton),
+        ("b", "a", ResponseType::Streamed),
+        ("svc", "local.*", ResponseType::Singleton),
+    ];
+    let stream = |(subject, to): (&str, &str)| StreamImportSpec {
         exporter,
         subject: subject.into(),
         to: to.into(),
         allow_trace: true,
     };
-    let service = |(subject, to, answers): (&str, &str, Answers)| ServiceSpec {
+    let service = |(subject, to, response_type): (&str, &str, ResponseType)| ServiceImportSpec {
         exporter,
         subject: subject.into(),
         to: to.into(),
-        answers,
+        response_type,
         threshold_ns: 1_000,
         share: true,
         latency: Some(LatencySpec { results: b"a".into(), sampling: Sampling::Percent(50) }),
@@ -174,7 +184,7 @@ fn imports(exporter: u32) -> Imports {
     compiled.unwrap_or_default()
 }
 
-impl Crowd {
+impl FeedFuzzer {
     fn new() -> Self {
         let settings = Settings {
             control_line_max: 512,
@@ -185,20 +195,20 @@ impl Crowd {
         let mut engine = Engine::new(settings, 1);
         engine.install_account(1, None);
         engine.install_imports((0..2).map(|account| (account, Arc::new(imports(1 - account)))).collect());
-        let mut crowd = Self { engine, clients: (0..CROWD).map(|_| None).collect(), next_cid: 1, now_ns: 1 };
-        for who in 0..CROWD {
-            crowd.open(who as usize, 0b0_1100);
+        let mut fuzzer = Self { engine, clients: (0..CLIENTS).map(|_| None).collect(), next_cid: 1, now_ns: 1 };
+        for index in 0..CLIENTS {
+            fuzzer.open(index as usize, 0b0_1100);
         }
-        crowd
+        fuzzer
     }
 
-    fn open(&mut self, who: usize, flags: u8) {
+    fn open(&mut self, index: usize, flags: u8) {
         let cid = self.next_cid;
         self.next_cid += 1;
         let slot = self.engine.open(self.admission(cid, flags), self.now_ns);
-        let client = Client { cid, slot, partial: Vec::new(), unread: Vec::new(), gone: false };
-        if let Some(place) = self.clients.get_mut(who) {
-            *place = Some(client);
+        let client = Client { cid, slot, partial: Vec::new(), unread: Vec::new(), closed: false };
+        if let Some(entry) = self.clients.get_mut(index) {
+            *entry = Some(client);
         }
     }
 
@@ -206,7 +216,7 @@ impl Crowd {
         Admission {
             cid,
             account: u32::from(flags >> 5 & 1),
-            wishes: wishes(flags),
+            options: connect_options(flags),
             payload_max: 8192,
             subs_max: 20,
             ping_interval_ns: 1_000_000_000,
@@ -216,40 +226,40 @@ impl Crowd {
 
     fn run(&mut self, mut data: &[u8]) {
         while let Some((&instruction, rest)) = data.split_first() {
-            let who = usize::from(instruction & 3);
+            let index = usize::from(instruction & 3);
             let (&operand, after) = rest.split_first().unwrap_or((&0, &[]));
             data = after;
             match instruction >> 2 & 7 {
                 0..=3 => {
-                    // Its own bytes, or a message of one byte over and over, so that large ones cost little input.
+                    // Feed raw bytes. Action 4 generates its payload, so large messages need little input.
                     let count = usize::from(operand).min(data.len());
                     let (input, rest) = data.split_at(count);
                     data = rest;
-                    self.feed(who, input);
+                    self.feed(index, input);
                 }
-                4 => self.feed(who, &message(usize::from(operand) * 30)),
-                5 => self.read(who, usize::from(operand) * 64),
+                4 => self.feed(index, &message(usize::from(operand) * 30)),
+                5 => self.read(index, usize::from(operand) * 64),
                 6 => {
                     self.now_ns += u64::from(operand) * 50_000_000;
                     self.engine.tick(self.now_ns);
                     self.flush(&[]);
                 }
-                _ => self.leave(who, operand),
+                _ => self.reconnect(index, operand),
             }
             self.check();
         }
-        for who in 0..self.clients.len() {
-            self.leave(who, 0);
+        for index in 0..self.clients.len() {
+            self.reconnect(index, 0);
         }
         let totals = self.engine.totals();
         let last = self.clients.len() as u64;
-        assert_eq!((totals.conns, totals.stuck_bytes), (last, 0), "newcomers only");
+        assert_eq!((totals.conns, totals.backlog_bytes), (last, 0), "only fresh connections should remain");
         assert_eq!(totals.subs, 0);
     }
 
-    fn feed(&mut self, who: usize, input: &[u8]) {
-        let Some(Some(client)) = self.clients.get_mut(who) else { return };
-        if client.gone || self.engine.conn(client.slot).is_none_or(|conn| conn.paused()) {
+    fn feed(&mut self, index: usize, input: &[u8]) {
+        let Some(Some(client)) = self.clients.get_mut(index) else { return };
+        if client.closed || self.engine.conn(client.slot).is_none_or(|conn| conn.paused()) {
             return;
         }
         let (slot, mut buffer) = (client.slot, std::mem::take(&mut client.partial));
@@ -264,27 +274,27 @@ impl Crowd {
                 break;
             }
         }
-        if let Some(Some(client)) = self.clients.get_mut(who) {
+        if let Some(Some(client)) = self.clients.get_mut(index) {
             client.partial = buffer[at..].to_vec();
         }
     }
 
-    /// Sockets are full: what was made waits, and what was borrowed is copied.
+    /// Flushes as if all sockets were full: output stays pending and borrowed input is copied.
     fn flush(&mut self, input: &[u8]) {
         let mut touched = Vec::new();
-        while self.engine.has_touched() {
-            self.engine.take_touched(&mut touched);
+        while self.engine.has_dirty() {
+            self.engine.take_dirty(&mut touched);
             for &slot in &touched {
                 self.engine.flushed(slot, input, self.now_ns);
                 assert!(self.engine.conn(slot).is_none_or(|conn| !conn.out().has_borrowed()));
             }
-            assert!(self.engine.totals().stuck_bytes <= PENDING_TOTAL_MAX as u64);
+            assert!(self.engine.totals().backlog_bytes <= PENDING_TOTAL_MAX as u64);
         }
         while let Some(event) = self.engine.events().pop() {
             match event {
                 Event::Closed { cid, .. } => {
                     for client in self.clients.iter_mut().flatten().filter(|client| client.cid == cid) {
-                        client.gone = true;
+                        client.closed = true;
                     }
                 }
                 Event::Connect { cid, json, .. } => {
@@ -297,40 +307,40 @@ impl Crowd {
         }
     }
 
-    fn read(&mut self, who: usize, at_most: usize) {
-        let Some(Some(client)) = self.clients.get_mut(who) else { return };
+    fn read(&mut self, index: usize, at_most: usize) {
+        let Some(Some(client)) = self.clients.get_mut(index) else { return };
         let Some(conn) = self.engine.conn(client.slot) else { return };
         let before = client.unread.len();
         conn.out().chunks(&[], |part| {
-            let room = at_most - (client.unread.len() - before);
-            client.unread.extend_from_slice(part.get(..room).unwrap_or(part));
+            let capacity = at_most - (client.unread.len() - before);
+            client.unread.extend_from_slice(part.get(..capacity).unwrap_or(part));
             client.unread.len() - before < at_most
         });
         let (slot, count) = (client.slot, client.unread.len() - before);
         let rest = conn.out().pending() - count;
-        // Who is cut loses its output wherever it stands.
-        if rest == 0 && !client.gone {
-            let whole = items(&client.unread);
-            assert!(whole.is_some(), "no whole items: {:?}", String::from_utf8_lossy(&client.unread));
+        // A closed connection's output may end mid-frame.
+        if rest == 0 && !client.closed {
+            let whole = parse_frames(&client.unread);
+            assert!(whole.is_some(), "incomplete frames: {:?}", String::from_utf8_lossy(&client.unread));
             client.unread.clear();
         }
-        self.engine.wrote(slot, count);
+        self.engine.record_written(slot, count);
         self.engine.flushed(slot, &[], self.now_ns);
     }
 
-    fn leave(&mut self, who: usize, flags: u8) {
-        let Some(client) = self.clients.get_mut(who).and_then(Option::take) else { return };
-        self.engine.lost(client.slot, CloseReason::ClientClosed, "");
+    fn reconnect(&mut self, index: usize, flags: u8) {
+        let Some(client) = self.clients.get_mut(index).and_then(Option::take) else { return };
+        self.engine.connection_lost(client.slot, CloseReason::ClientClosed, "");
         self.flush(&[]);
-        self.engine.forget(client.slot);
-        self.open(who, flags);
+        self.engine.remove_conn(client.slot);
+        self.open(index, flags);
     }
 
     fn check(&self) {
         for client in self.clients.iter().flatten() {
             let Some(conn) = self.engine.conn(client.slot) else { continue };
             assert!(conn.out().pending() <= PENDING_MAX + 100, "{} bytes pending", conn.out().pending());
-            assert_eq!(client.gone, conn.closing().is_some());
+            assert_eq!(client.closed, conn.closing().is_some());
         }
     }
 }
@@ -339,11 +349,11 @@ fn message(size: usize) -> Vec<u8> {
     [format!("PUB a {size}\r\n").as_bytes(), &vec![b'x'; size], b"\r\n"].concat()
 }
 
-/// WebSocket frames, decoded whole and in pieces: the same bytes, answers and end must come of it.
+/// Checks that WebSocket decoding gives the same data, control frames and result, chunked or not.
 ///
-/// The first two bytes are options and the size of pieces.
+/// The first two bytes select the options and chunk size.
 pub fn ws_decode(data: &[u8]) {
-    let Some((&[flags, piece], input)) = data.get(..data.len().min(INPUT_MAX)).and_then(<[u8]>::split_first_chunk)
+    let Some((&[flags, chunk], input)) = data.get(..data.len().min(INPUT_MAX)).and_then(<[u8]>::split_first_chunk)
     else {
         return;
     };
@@ -355,93 +365,92 @@ pub fn ws_decode(data: &[u8]) {
         message_bytes_max: if flags & 4 != 0 { 1000 } else { 1 << 20 },
     };
     let whole = decode(options, input, input.len().max(1));
-    let pieces = decode(options, input, usize::from(piece).max(1));
+    let chunked = decode(options, input, usize::from(chunk).max(1));
     if matches!(whole.end, Some(Err(_))) {
-        // How much of a broken message came out before depends on where it was cut.
-        let common = whole.plain.len().min(pieces.plain.len());
-        assert_eq!(whole.plain[..common], pieces.plain[..common]);
+        // How much of an invalid message is emitted depends on the chunk boundaries.
+        let common = whole.plain.len().min(chunked.plain.len());
+        assert_eq!(whole.plain[..common], chunked.plain[..common]);
     } else {
-        assert_eq!(whole.plain, pieces.plain);
+        assert_eq!(whole.plain, chunked.plain);
     }
-    // A compressed message that is too large and broken: which is seen first depends on where it was cut.
-    let is_refused = |end| matches!(end, Some(Err(WsError::CompressedDataCorrupt | WsError::PayloadExceeded)));
-    if !(is_refused(whole.end) && is_refused(pieces.end)) {
-        assert_eq!(whole.end, pieces.end);
-        assert_eq!(whole.control, pieces.control);
+    // For a compressed message that is both oversized and corrupt, the error depends on the chunk boundaries.
+    let is_rejected = |end| matches!(end, Some(Err(WsError::CompressedDataCorrupt | WsError::PayloadExceeded)));
+    if !(is_rejected(whole.end) && is_rejected(chunked.end)) {
+        assert_eq!(whole.end, chunked.end);
+        assert_eq!(whole.control, chunked.control);
     }
 }
 
 #[derive(Debug, Default)]
-struct Decoding {
+struct DecodeResult {
     plain: Vec<u8>,
     control: Vec<u8>,
-    /// How it ended, if it did: by a close frame or by an error.
+    /// Set once decoding has ended with a close frame or an error.
     end: Option<Result<(), WsError>>,
 }
 
-fn decode(options: WsOptions, input: &[u8], piece: usize) -> Decoding {
+fn decode(options: WsOptions, input: &[u8], chunk: usize) -> DecodeResult {
     let mut codec = WsCodec::new(options);
     let mut flate = Flate::default();
-    let mut decoding = Decoding::default();
-    for mut piece in input.chunks(piece) {
-        while !piece.is_empty() && decoding.end.is_none() {
-            let before = decoding.plain.len();
-            let outcome = codec.decode(piece, &mut flate, &mut decoding.plain, &mut decoding.control);
-            let added = decoding.plain.len() - before;
-            let most = piece.len() + INFLATED_PAUSE_BYTES + options.message_bytes_max + (64 << 10);
-            assert!(added <= most, "{added} bytes came out of {}", piece.len());
+    let mut result = DecodeResult::default();
+    for mut chunk in input.chunks(chunk) {
+        while !chunk.is_empty() && result.end.is_none() {
+            let before = result.plain.len();
+            let outcome = codec.decode(chunk, &mut flate, &mut result.plain, &mut result.control);
+            let added = result.plain.len() - before;
+            let limit = chunk.len() + INFLATED_PAUSE_BYTES + options.message_bytes_max + (64 << 10);
+            assert!(added <= limit, "decoded {added} bytes from {}", chunk.len());
             match outcome {
                 Ok(decoded) => {
-                    assert!(decoded.consumed <= piece.len() && decoded.consumed > 0);
-                    piece = &piece[decoded.consumed..];
-                    decoding.end = decoded.closed.then_some(Ok(()));
+                    assert!(decoded.consumed <= chunk.len() && decoded.consumed > 0);
+                    chunk = &chunk[decoded.consumed..];
+                    result.end = decoded.closed.then_some(Ok(()));
                 }
-                Err(error) => decoding.end = Some(Err(error)),
+                Err(error) => result.end = Some(Err(error)),
             }
         }
     }
-    decoding
+    result
 }
 
-/// S2 streams, whole and cut: the same bytes, the same end, and no more at a time than promised. What was read is packed
-/// again, and comes back.
+/// Checks that S2 decoding gives the same result chunked or not, respects its output limit, and round-trips.
 ///
-/// The first byte says how large the pieces are, the second how much is read at a time.
+/// The first byte selects the chunk size, the second the read limit.
 pub fn s2_reader(data: &[u8]) {
-    let Some((&[piece, enough], input)) =
+    let Some((&[chunk, read_limit], input)) =
         data.get(..data.len().min(INPUT_MAX)).and_then(|data| data.split_first_chunk())
     else {
         return;
     };
-    let whole = unpacked(input, input.len().max(1), usize::MAX >> 1);
-    let cut = unpacked(input, usize::from(piece) + 1, usize::from(enough) * 64 + 1);
-    assert_eq!(whole.1, cut.1);
+    let whole = decompress(input, input.len().max(1), usize::MAX >> 1);
+    let chunked = decompress(input, usize::from(chunk) + 1, usize::from(read_limit) * 64 + 1);
+    assert_eq!(whole.1, chunked.1);
     if whole.1.is_none() {
-        assert!(whole.0 == cut.0, "whole {} bytes, cut {}", whole.0.len(), cut.0.len());
+        assert!(whole.0 == chunked.0, "{} bytes unchunked, {} chunked", whole.0.len(), chunked.0.len());
     }
-    for effort in [Effort::None, Effort::Fast, Effort::Better, Effort::Best] {
+    for effort in [Level::None, Level::Fast, Level::Better, Level::Best] {
         let plain = whole.0.get(..whole.0.len().min(INPUT_MAX)).unwrap_or(&[]);
-        let (head, tail) = plain.split_at(plain.len().min(usize::from(piece)));
+        let (head, tail) = plain.split_at(plain.len().min(usize::from(chunk)));
         let mut wire = Vec::new();
-        Packer::default().pack(&[head, tail], effort, &mut wire);
+        Writer::default().encode(&[head, tail], effort, &mut wire);
         assert!(wire.len() <= plain.len() + 32, "{} bytes became {}", plain.len(), wire.len());
-        assert!(unpacked(&wire, wire.len().max(1), usize::MAX >> 1) == (plain.to_vec(), None), "{effort:?}");
+        assert!(decompress(&wire, wire.len().max(1), usize::MAX >> 1) == (plain.to_vec(), None), "{effort:?}");
     }
 }
 
-/// What a stream stands for, and how it failed.
-fn unpacked(input: &[u8], piece: usize, enough: usize) -> (Vec<u8>, Option<S2Error>) {
+/// Returns the decompressed data and the error, if any.
+fn decompress(input: &[u8], chunk: usize, read_limit: usize) -> (Vec<u8>, Option<S2Error>) {
     let mut reader = Reader::default();
     let mut plain = Vec::new();
-    for piece in input.chunks(piece) {
-        let mut piece = piece;
+    for chunk in input.chunks(chunk) {
+        let mut chunk = chunk;
         loop {
             let mut part = Vec::new();
-            let more = reader.read(piece, enough, &mut part);
-            assert!(part.len() <= enough + CHUNK_PLAIN_BYTES_MAX, "{} bytes at a time", part.len());
-            assert!(reader.buffered_bytes() <= 2 * INPUT_MAX, "{} bytes are kept", reader.buffered_bytes());
+            let more = reader.read(chunk, read_limit, &mut part);
+            assert!(part.len() <= read_limit + CHUNK_PLAIN_BYTES_MAX, "{} bytes in one read", part.len());
+            assert!(reader.buffered_bytes() <= 2 * INPUT_MAX, "{} bytes buffered", reader.buffered_bytes());
             plain.append(&mut part);
-            piece = &[];
+            chunk = &[];
             match more {
                 Ok(true) => assert!(reader.has_more()),
                 Ok(false) => break,

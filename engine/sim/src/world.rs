@@ -1,4 +1,4 @@
-//! Plays a run: clients talk, the engine answers, and after every step both are compared with the model.
+//! Runs the engine simulation and compares the engine with the model after every step.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,52 +8,52 @@ use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::errors::CloseReason;
 use natsfleet_core::event::Violation;
 
-use crate::chance::Chance;
 use crate::model::Model;
-use crate::operations::Taste;
-use crate::output::Item;
-use crate::wire::Wire;
+use crate::operations::Workload;
+use crate::output::Frame;
+use crate::rng::SimRng;
+use crate::socket::SimSocket;
 
 mod clients;
 mod comparison;
 mod control_plane;
 
-/// How much happens in a run.
+/// Parameters of a run.
 #[derive(Debug, Clone, Copy)]
-pub struct Size {
-    /// Clients at a time.
+pub struct SimConfig {
+    /// Maximum concurrent clients.
     pub clients: usize,
-    /// Steps.
+    /// Number of steps.
     pub steps: usize,
 }
 
-/// What a run amounted to.
+/// Statistics of a run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Outcome {
     /// Operations of clients that the engine processed.
     pub operations: u64,
     /// Messages that were delivered.
     pub deliveries: u64,
-    /// Connections that were cut as slow.
-    pub cut: u64,
-    /// Connections in all.
+    /// Connections closed as slow consumers.
+    pub slow_consumers: u64,
+    /// Total connections opened.
     pub connections: u64,
 }
 
-/// Engine and model disagree.
+/// A mismatch between engine and model.
 #[derive(Debug)]
 pub struct Failure {
-    /// The run.
+    /// Seed of the run.
     pub seed: u64,
-    /// Where in the run.
+    /// Step at which it was detected.
     pub step: usize,
-    /// What differs.
-    pub text: String,
+    /// Description of the mismatch.
+    pub message: String,
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed {} step {}: {}", self.seed, self.step, self.text)
+        write!(f, "seed {} step {}: {}", self.seed, self.step, self.message)
     }
 }
 
@@ -61,53 +61,53 @@ const ACCOUNTS: u32 = 2;
 const PING_INTERVAL_NS: u64 = 1_000_000_000;
 const INTERNAL: u64 = 0;
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
-/// An end of a connection, as the engine reported it.
+/// The engine's report of a closed connection.
 #[derive(Debug, Clone, Copy)]
-struct End {
+struct ClosedConnection {
     reason: CloseReason,
     traffic: Traffic,
     subs: u32,
 }
 
 struct World {
-    chance: Chance,
+    rng: SimRng,
     engine: Engine,
     model: Model,
-    wires: BTreeMap<u64, Wire>,
+    sockets: BTreeMap<u64, SimSocket>,
     settings: Settings,
-    taste: Taste,
-    /// Messages for the control plane that came since they were last compared.
-    internal_items: Vec<Item>,
+    workload: Workload,
+    /// Messages to the control plane not yet compared with the model.
+    internal_frames: Vec<Frame>,
     violations: Vec<(Violation, Vec<u8>, Vec<u8>)>,
-    ends: BTreeMap<u64, End>,
-    asked: Vec<u64>,
+    closed: BTreeMap<u64, ClosedConnection>,
+    pending_connects: Vec<u64>,
     now_ns: u64,
     next_cid: u64,
     next_number: u64,
     next_tag: u64,
-    gone: Traffic,
-    gone_slow: u64,
-    gone_stale: u64,
+    closed_traffic: Traffic,
+    closed_slow: u64,
+    closed_stale: u64,
     outcome: Outcome,
 }
 
 /// Runs one seed to its end.
-pub fn simulate(seed: u64, size: Size) -> Result<Outcome, Failure> {
+pub fn simulate(seed: u64, config: SimConfig) -> Result<Outcome, Failure> {
     let mut world = World::new(seed);
-    for step in 0..size.steps {
-        world.step(size).map_err(|text| Failure { seed, step, text })?;
+    for step in 0..config.steps {
+        world.step(config).map_err(|message| Failure { seed, step, message })?;
     }
-    world.finish().map_err(|text| Failure { seed, step: size.steps, text })?;
+    world.finish().map_err(|message| Failure { seed, step: config.steps, message })?;
     Ok(world.outcome)
 }
 
-fn ensure(holds: bool, text: impl FnOnce() -> String) -> Checked {
-    if holds {
+fn ensure(condition: bool, message: impl FnOnce() -> String) -> CheckResult {
+    if condition {
         Ok(())
     } else {
-        Err(text())
+        Err(message())
     }
 }
 
@@ -119,89 +119,89 @@ fn add(sum: &mut Traffic, part: Traffic) {
 }
 
 impl World {
-    /// Half of the runs are about slow readers: small limits, and one operation at a time, so that the moment of a cut
-    /// is known. The others are about many operations in one piece of input.
+    /// Half of the runs test slow consumers, with small limits and one operation per feed so that the moment of closing
+    /// is known. The others feed many operations at once.
     fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed);
-        let tight = chance.percent(50);
+        let mut rng = SimRng::new(seed);
+        let tight_limits = rng.percent(50);
         let settings = Settings {
             control_line_max: 512,
-            pending_max: if tight { chance.between(2_000, 20_000) } else { 64 << 20 },
-            pending_total_max: if chance.percent(50) { chance.between(10_000, 100_000) } else { 1 << 30 },
+            pending_max: if tight_limits { rng.between(2_000, 20_000) } else { 64 << 20 },
+            pending_total_max: if rng.percent(50) { rng.between(10_000, 100_000) } else { 1 << 30 },
             write_deadline_ns: 5_000_000_000,
             ping_max: 2,
             ..Settings::default()
         };
-        let mut engine = Engine::new(settings.clone(), chance.bits());
+        let mut engine = Engine::new(settings.clone(), rng.bits());
         for account in 0..ACCOUNTS {
             engine.install_account(account, None);
         }
-        let wrong_permille = if chance.percent(50) { 0 } else { 10 };
-        let payload_max = if tight { 3_000 } else { chance.between(100, 20_000) };
+        let invalid_permille = if rng.percent(50) { 0 } else { 10 };
+        let payload_max = if tight_limits { 3_000 } else { rng.between(100, 20_000) };
         Self {
-            taste: Taste { numbered: !tight, payload_max, wrong_permille },
-            chance,
+            workload: Workload { numbered: !tight_limits, payload_max, invalid_permille },
+            rng,
             engine,
             model: Model::default(),
-            wires: BTreeMap::new(),
+            sockets: BTreeMap::new(),
             settings,
-            internal_items: Vec::new(),
+            internal_frames: Vec::new(),
             violations: Vec::new(),
-            ends: BTreeMap::new(),
-            asked: Vec::new(),
+            closed: BTreeMap::new(),
+            pending_connects: Vec::new(),
             now_ns: 1_000,
             next_cid: 1,
             next_number: 0,
             next_tag: 1,
-            gone: Traffic::default(),
-            gone_slow: 0,
-            gone_stale: 0,
+            closed_traffic: Traffic::default(),
+            closed_slow: 0,
+            closed_stale: 0,
             outcome: Outcome::default(),
         }
     }
 
-    fn tight(&self) -> bool {
-        !self.taste.numbered
+    fn has_tight_limits(&self) -> bool {
+        !self.workload.numbered
     }
 
-    fn step(&mut self, size: Size) -> Checked {
-        self.now_ns += self.chance.below(1_000_000) as u64;
-        match self.chance.below(100) {
-            0..3 if self.wires.len() < size.clients => self.open(),
-            0..70 => self.talk()?,
+    fn step(&mut self, config: SimConfig) -> CheckResult {
+        self.now_ns += self.rng.below(1_000_000) as u64;
+        match self.rng.below(100) {
+            0..3 if self.sockets.len() < config.clients => self.open(),
+            0..70 => self.send_operations()?,
             70..85 => self.read()?,
-            85..88 => self.answer()?,
-            88..91 => self.pass_time()?,
-            91..93 => self.hang_up()?,
-            93..95 if self.chance.percent(40) => self.change_imports(),
+            85..88 => self.handle_connect()?,
+            88..91 => self.advance_time()?,
+            91..93 => self.disconnect_random()?,
+            93..95 if self.rng.percent(40) => self.change_imports(),
             93..95 => self.command()?,
             95..97 => self.subscribe_internal(),
             _ => self.publish_internal()?,
         }
-        if self.wires.len() < 2 {
+        if self.sockets.len() < 2 {
             self.open();
         }
-        self.compare_figures()
+        self.compare_stats()
     }
 
-    fn some_cid(&mut self, which: impl Fn(&Wire) -> bool) -> Option<u64> {
-        let cids: Vec<u64> = self.wires.iter().filter(|(_, wire)| which(wire)).map(|(&cid, _)| cid).collect();
-        (!cids.is_empty()).then(|| cids[self.chance.below(cids.len())])
+    fn random_cid(&mut self, predicate: impl Fn(&SimSocket) -> bool) -> Option<u64> {
+        let cids: Vec<u64> = self.sockets.iter().filter(|(_, socket)| predicate(socket)).map(|(&cid, _)| cid).collect();
+        (!cids.is_empty()).then(|| cids[self.rng.below(cids.len())])
     }
 
-    /// Everybody leaves; nothing may be left.
-    fn finish(&mut self) -> Checked {
-        while let Some(&cid) = self.wires.keys().next() {
-            self.lose(cid)?;
+    /// Disconnects all clients and checks that nothing leaked.
+    fn finish(&mut self) -> CheckResult {
+        while let Some(&cid) = self.sockets.keys().next() {
+            self.disconnect(cid)?;
         }
         while let Some((_, sub)) = self.model.internal.pop() {
             self.engine.unsubscribe_internal(String::from_utf8_lossy(&sub.sid).parse().unwrap_or(0));
         }
-        self.compare_figures()?;
+        self.compare_stats()?;
         let totals = self.engine.totals();
-        ensure((totals.conns, totals.subs, totals.stuck_bytes) == (0, 0, 0), || format!("left over: {totals:?}"))?;
-        ensure(self.engine.account_views().iter().all(|view| view.conns == 0 && view.lookups.subs == 0), || {
-            format!("left over: {:?}", self.engine.account_views())
+        ensure((totals.conns, totals.subs, totals.backlog_bytes) == (0, 0, 0), || format!("leaked: {totals:?}"))?;
+        ensure(self.engine.account_views().iter().all(|view| view.conns == 0 && view.sublist.subs == 0), || {
+            format!("leaked: {:?}", self.engine.account_views())
         })
     }
 }

@@ -1,11 +1,11 @@
-//! Clusters that once went wrong, and a few hundred others.
+//! Raft simulation tests: regression seeds and a few hundred others.
 
 mod all_cores;
 
 use all_cores::sum_over;
-use natsfleet_sim::groups::{simulate, simulate_operator, Outcome, Size};
+use natsfleet_sim::raft::{simulate, simulate_operator, Outcome, SimConfig};
 
-/// Seeds that showed something, of clusters with 5,000 steps and without real streams, and their nodes.
+/// Regression seeds and cluster sizes, for 5,000 steps without real streams.
 const PINNED: [(u64, u32); 17] = [
     (61, 5),
     (200, 3),
@@ -25,31 +25,31 @@ const PINNED: [(u64, u32); 17] = [
     (2579, 5),
     (1_007_019, 5),
 ];
-/// The same, with real streams: a damaged leader gave its state to others; an index went that was needed; messages that neither
-/// index nor block could tell were taken for removed; who had lost all of a group came back under its old name; a group was
-/// left to a node that had never had anything of it.
-const PINNED_WHOLE: [(u64, u32); 9] =
+/// Regression seeds with real streams. They cover: a corrupt leader sending a snapshot; deletion of a needed index;
+/// unrecoverable messages treated as deleted; a replica rejoining under its old peer ID after losing a whole group; a
+/// group moved to a node with none of its data.
+const PINNED_REAL_STREAMS: [(u64, u32); 9] =
     [(3138, 3), (10_058, 3), (10_405, 5), (10_431, 5), (1732, 3), (1103, 5), (2757, 5), (2577, 3), (5849, 3)];
-/// The same with 1,000 steps: who had led began again, and nobody looked for another leader.
+/// Regression seeds for 1,000 steps: a former leader rejoins under a new peer ID, which must trigger an election.
 const PINNED_SHORT: [(u64, u32); 2] = [(501_513, 5), (606_098, 3)];
-const OTHERS: u64 = 300;
+const EXTRA_SEEDS: u64 = 300;
 
-fn run(seed: u64, nodes: u32, steps: usize, whole: bool) -> Outcome {
-    let again = format!("--seed {seed} --nodes {nodes} --steps {steps} --whole {}", u8::from(whole));
-    let again = format!("again with: natsfleet-sim-groups {again}");
-    match std::panic::catch_unwind(|| simulate(seed, Size { nodes, steps, whole, traced: None })) {
+fn run(seed: u64, nodes: u32, steps: usize, real_streams: bool) -> Outcome {
+    let repro = format!("--seed {seed} --nodes {nodes} --steps {steps} --whole {}", u8::from(real_streams));
+    let repro = format!("reproduce with: natsfleet-sim-groups {repro}");
+    match std::panic::catch_unwind(|| simulate(seed, SimConfig { nodes, steps, real_streams, traced: None })) {
         Ok(Ok(outcome)) => outcome,
-        Ok(Err(failure)) => panic!("{failure}\n{again}"),
-        Err(_) => panic!("a panic; {again}"),
+        Ok(Err(failure)) => panic!("{failure}\n{repro}"),
+        Err(_) => panic!("panicked; {repro}"),
     }
 }
 
 #[test]
-fn pinned_clusters_hold() {
+fn regression_seeds_pass() {
     for (seed, nodes) in PINNED {
         run(seed, nodes, 5000, false);
     }
-    for (seed, nodes) in PINNED_WHOLE {
+    for (seed, nodes) in PINNED_REAL_STREAMS {
         run(seed, nodes, 5000, true);
     }
     for (seed, nodes) in PINNED_SHORT {
@@ -58,17 +58,21 @@ fn pinned_clusters_hold() {
 }
 
 #[test]
-fn other_clusters_hold() {
-    // New ones are tried at length, where a failure stops nobody: `make faults`.
+fn fixed_seed_range_passes() {
+    // Fixed seeds keep this test stable; `make faults` explores new ones.
     let first = 1_000_000;
-    let sum = sum_over(first..first + OTHERS, |seed| run(seed, 3 + 2 * (seed % 2) as u32, 1000, true), Outcome::add);
-    // A world in which nothing happens proves nothing.
-    assert!(sum.committed as u64 > 50 * OTHERS && sum.crashes as u64 > OTHERS && sum.snapshots > 0, "{sum:?}");
-    assert!(sum.proven as u64 > OTHERS, "{sum:?}");
+    let sum =
+        sum_over(first..first + EXTRA_SEEDS, |seed| run(seed, 3 + 2 * (seed % 2) as u32, 1000, true), Outcome::add);
+    // Guard against runs that exercise nothing.
+    assert!(
+        sum.committed as u64 > 50 * EXTRA_SEEDS && sum.crashes as u64 > EXTRA_SEEDS && sum.snapshots > 0,
+        "{sum:?}"
+    );
+    assert!(sum.durability_checks as u64 > EXTRA_SEEDS, "{sum:?}");
 }
 
 #[test]
-fn a_cluster_repeats_itself() {
+fn simulation_is_deterministic() {
     for seed in 0..10 {
         assert_eq!(run(seed, 3, 1000, true), run(seed, 3, 1000, true));
     }

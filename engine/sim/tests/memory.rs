@@ -1,47 +1,47 @@
-//! What a closed connection leaves behind: nothing.
+//! Checks that closed connections leak no memory.
 //!
-//! Alone in this file, since it counts every allocation of the process.
+//! This test needs its own binary because it counts every allocation in the process.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use natsfleet_core::conn::{Admission, Wishes};
+use natsfleet_core::conn::{Admission, ConnectOptions};
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::errors::CloseReason;
 
-static HELD: AtomicUsize = AtomicUsize::new(0);
+static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
-struct Counting;
+struct CountingAllocator;
 
-// SAFETY: hands everything on to the system's allocator unchanged and only counts beside it.
-unsafe impl GlobalAlloc for Counting {
+// SAFETY: forwards every call unchanged to the system allocator and only counts bytes.
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        HELD.fetch_add(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller's promise.
+        ALLOCATED.fetch_add(layout.size(), Ordering::Relaxed);
+        // SAFETY: the caller upholds the `GlobalAlloc::alloc` contract.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        HELD.fetch_sub(layout.size(), Ordering::Relaxed);
-        // SAFETY: the caller's promise.
+        ALLOCATED.fetch_sub(layout.size(), Ordering::Relaxed);
+        // SAFETY: the caller upholds the `GlobalAlloc::dealloc` contract.
         unsafe { System.dealloc(memory, layout) }
     }
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const CONNECTIONS: u64 = 500;
 /// Tables keep their size for the next connections, and some buffers are kept for reuse.
-const KEPT_MAX: usize = 4 << 20;
+const RETAINED_MAX: usize = 4 << 20;
 
-/// Connections with subscriptions, open replies, half a frame and output that nobody reads come and go.
-fn one_generation(engine: &mut Engine, first_cid: u64) {
+/// Opens and closes connections that have subscriptions and unread output.
+fn churn_connections(engine: &mut Engine, first_cid: u64) {
     let slots: Vec<u32> = (first_cid..first_cid + CONNECTIONS)
         .map(|cid| {
-            let wishes = Wishes { verbose: false, ..Wishes::default() };
-            let about = vec![b'n'; 500].into();
-            engine.open(Admission { cid, about, wishes, ..Admission::default() }, 1)
+            let options = ConnectOptions { verbose: false, ..ConnectOptions::default() };
+            let client_info = vec![b'n'; 500].into();
+            engine.open(Admission { cid, metadata: client_info, options, ..Admission::default() }, 1)
         })
         .collect();
     for (at, &slot) in slots.iter().enumerate() {
@@ -53,33 +53,36 @@ fn one_generation(engine: &mut Engine, first_cid: u64) {
     for _ in 0..20 {
         engine.feed(slots[0], &message, 0, 1);
         let mut touched = Vec::new();
-        engine.take_touched(&mut touched);
+        engine.take_dirty(&mut touched);
         touched.into_iter().for_each(|slot| engine.flushed(slot, &message, 1));
     }
     for (at, &slot) in slots.iter().enumerate() {
         match at % 3 {
-            0 => engine.lost(slot, CloseReason::ClientClosed, ""),
+            0 => engine.connection_lost(slot, CloseReason::ClientClosed, ""),
             1 => engine.close(first_cid + at as u64, CloseReason::Kicked, Some("go")),
             _ => drop(engine.feed(slot, b"NONSENSE\r\n", 0, 1)),
         }
-        engine.forget(slot);
+        engine.remove_conn(slot);
     }
     let mut touched = Vec::new();
-    engine.take_touched(&mut touched);
+    engine.take_dirty(&mut touched);
     while engine.events().pop().is_some() {}
     engine.tick(u64::MAX / 2);
 }
 
 #[test]
-fn closed_connections_leave_nothing_behind() {
+fn closed_connections_do_not_leak() {
     let mut engine = Engine::new(Settings::default(), 1);
     engine.install_account(0, None);
-    one_generation(&mut engine, 1);
-    let before = HELD.load(Ordering::Relaxed);
-    assert!(before < KEPT_MAX, "{before} bytes are held after the first generation");
+    churn_connections(&mut engine, 1);
+    let before = ALLOCATED.load(Ordering::Relaxed);
+    assert!(before < RETAINED_MAX, "{before} bytes are held after the first generation");
     for generation in 1..10 {
-        one_generation(&mut engine, 1 + generation * CONNECTIONS);
-        let held = HELD.load(Ordering::Relaxed);
-        assert!(held <= before + before / 10, "{held} bytes are held after generation {generation}, {before} before");
+        churn_connections(&mut engine, 1 + generation * CONNECTIONS);
+        let allocated = ALLOCATED.load(Ordering::Relaxed);
+        assert!(
+            allocated <= before + before / 10,
+            "{allocated} bytes are held after generation {generation}, {before} before"
+        );
     }
 }

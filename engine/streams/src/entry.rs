@@ -1,102 +1,102 @@
-//! What the log carries for a stream: the leader's time, then records.
+//! The payload of a stream's Raft entries: the leader's timestamp followed by records.
 //!
-//! An entry is made by copying: whole runs of publishes as the intake hands them over, and whatever a stream proposed
-//! ([`crate::stream::Effects::propose`]). Everything a replica decides follows from its state and the entry.
+//! An entry is built by copying batches of publishes from the intake and the stream's own proposals
+//! ([`crate::stream::Effects::propose`]). A replica's decisions depend only on its state and the entry.
 //!
-//! Invariant: reading never fails loudly. What does not parse ends the entry; the log's checksums are what finds damage.
+//! Decoding stops silently at malformed data. Detecting corruption is left to the WAL's checksums.
 
 const VERSION: u8 = 1;
 /// Version and time.
-const HEAD: usize = 9;
-/// Of an intake record, what comes before the subject; its length field does not count itself.
-pub const INTAKE_HEAD: usize = 20;
+const HEADER_BYTES: usize = 9;
+/// Size of an intake record before its subject. The record's length field excludes itself.
+pub const INTAKE_HEADER_BYTES: usize = 20;
 
-/// What a record of an entry is.
+/// The type of a record in an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Kind {
-    /// Published messages: a run of intake records.
+pub enum RecordKind {
+    /// A batch of published messages, as intake records.
     Publishes = 1,
-    /// The time: what has expired goes. A body is the sequence from which replicas are to hash their content.
+    /// Advances the clock to expire messages. An optional body is the sequence from which replicas hash their content.
     Time = 2,
-    /// What a consumer has handed out since it last said so.
+    /// A consumer's deliveries since its previous record.
     Deliveries = 3,
-    /// A consumer's message needs no further delivery.
+    /// A message was acked, terminated or reached `max_deliver`.
     Ack = 4,
-    /// What the control plane ordered, as JSON.
-    Order = 5,
-    /// A message of another stream, as it is to be stored here.
-    Copy = 6,
+    /// A control plane command, as JSON.
+    Command = 5,
+    /// A message from a mirror or source, ready to store.
+    Sourced = 6,
 }
 
-impl Kind {
-    fn of(number: u8) -> Option<Self> {
-        [Self::Publishes, Self::Time, Self::Deliveries, Self::Ack, Self::Order, Self::Copy]
+impl RecordKind {
+    fn from_code(number: u8) -> Option<Self> {
+        [Self::Publishes, Self::Time, Self::Deliveries, Self::Ack, Self::Command, Self::Sourced]
             .into_iter()
             .find(|&kind| kind as u8 == number)
     }
 }
 
-/// An entry in the making.
+/// Builds an entry.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub struct EntryBuilder {
     bytes: Vec<u8>,
 }
 
-impl Entry {
-    /// An entry without records, at the leader's time.
+impl EntryBuilder {
+    /// Starts an empty entry with the leader's timestamp.
     pub fn new(now_ns: i64) -> Self {
-        Self::within(Vec::with_capacity(256), now_ns)
+        Self::with_buffer(Vec::with_capacity(256), now_ns)
     }
 
-    /// The same, in the room of an older one.
-    pub fn within(mut bytes: Vec<u8>, now_ns: i64) -> Self {
+    /// Like `new`, but reuses a buffer.
+    pub fn with_buffer(mut bytes: Vec<u8>, now_ns: i64) -> Self {
         bytes.clear();
         bytes.push(VERSION);
         bytes.extend_from_slice(&now_ns.to_le_bytes());
         Self { bytes }
     }
 
-    /// Adds a run of whole intake records, all published to this stream.
-    pub fn publishes(&mut self, run: &[u8]) {
-        push_record(&mut self.bytes, Kind::Publishes, |bytes| bytes.extend_from_slice(run));
+    /// Appends complete intake records published to this stream.
+    pub fn push_publishes(&mut self, run: &[u8]) {
+        push_record(&mut self.bytes, RecordKind::Publishes, |bytes| bytes.extend_from_slice(run));
     }
 
-    /// Adds what the stream proposed.
-    pub fn records(&mut self, proposed: &[u8]) {
+    /// Appends the records that the stream proposed.
+    pub fn push_records(&mut self, proposed: &[u8]) {
         self.bytes.extend_from_slice(proposed);
     }
 
-    /// True when it says nothing but the time.
+    /// Returns whether the entry has no records.
     pub fn is_empty(&self) -> bool {
-        self.bytes.len() == HEAD
+        self.bytes.len() == HEADER_BYTES
     }
 
-    /// How many bytes it has.
+    /// Returns the encoded size.
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The entry for the log.
+    /// Returns the encoded entry.
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
 }
 
 /// Writes one record; `body` appends its bytes.
-pub(crate) fn push_record(out: &mut Vec<u8>, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn push_record(out: &mut Vec<u8>, kind: RecordKind, body: impl FnOnce(&mut Vec<u8>)) {
     out.push(kind as u8);
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
     body(out);
     let length = (out.len() - at - 4) as u32;
-    if let Some(place) = out.get_mut(at..at + 4) {
-        place.copy_from_slice(&length.to_le_bytes());
+    if let Some(length_field) = out.get_mut(at..at + 4) {
+        length_field.copy_from_slice(&length.to_le_bytes());
     }
 }
 
-/// The time of an entry and its records; None when it is of another version.
-pub(crate) fn open(data: &[u8]) -> Option<(i64, Records<'_>)> {
+/// Returns an entry's timestamp and records, or `None` for an unknown version.
+pub(crate) fn decode(data: &[u8]) -> Option<(i64, Records<'_>)> {
     let mut rest = Reader(data);
     if rest.u8()? != VERSION {
         return None;
@@ -106,8 +106,8 @@ pub(crate) fn open(data: &[u8]) -> Option<(i64, Records<'_>)> {
 }
 
 /// Whether this release knows the entry's version and all its kinds of record.
-pub fn is_known(data: &[u8]) -> bool {
-    let Some((_, mut records)) = open(data) else { return false };
+pub fn is_supported(data: &[u8]) -> bool {
+    let Some((_, mut records)) = decode(data) else { return false };
     while !records.0 .0.is_empty() {
         if records.next().is_none() {
             return false;
@@ -120,35 +120,35 @@ pub fn is_known(data: &[u8]) -> bool {
 pub(crate) struct Records<'a>(Reader<'a>);
 
 impl<'a> Iterator for Records<'a> {
-    type Item = (Kind, &'a [u8]);
+    type Item = (RecordKind, &'a [u8]);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let kind = Kind::of(self.0.u8()?)?;
+        let kind = RecordKind::from_code(self.0.u8()?)?;
         let length = self.0.u32()? as usize;
         Some((kind, self.0.bytes(length)?))
     }
 }
 
-/// One message as the intake hands it over.
+/// A message received through the intake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Heard<'a> {
-    /// Which subscription it came by.
+pub struct InboundMessage<'a> {
+    /// Identifies the subscription that matched.
     pub tag: u32,
-    /// Where it was published.
+    /// Publish subject.
     pub subject: &'a [u8],
-    /// Where an answer goes; empty for none.
+    /// Reply subject; empty if none.
     pub reply: &'a [u8],
-    /// The header block, with its first line and its end; empty for none.
+    /// Header block, including the version line and terminator; empty if none.
     pub headers: &'a [u8],
-    /// What was sent.
+    /// Message payload.
     pub payload: &'a [u8],
 }
 
-impl Heard<'_> {
-    /// Appends the message in the layout of the intake.
+impl InboundMessage<'_> {
+    /// Appends the message as an intake record.
     pub fn write(&self, out: &mut Vec<u8>) {
         let body = self.subject.len() + self.reply.len() + self.headers.len() + self.payload.len();
-        out.extend_from_slice(&((INTAKE_HEAD - 4 + body) as u32).to_le_bytes());
+        out.extend_from_slice(&((INTAKE_HEADER_BYTES - 4 + body) as u32).to_le_bytes());
         out.extend_from_slice(&self.tag.to_le_bytes());
         out.extend_from_slice(&(self.subject.len() as u16).to_le_bytes());
         out.extend_from_slice(&(self.reply.len() as u16).to_le_bytes());
@@ -160,28 +160,28 @@ impl Heard<'_> {
     }
 }
 
-/// The messages of a run of intake records.
+/// Iterates over consecutive intake records.
 #[derive(Debug, Clone)]
-pub struct Run<'a>(Reader<'a>);
+pub struct InboundMessages<'a>(Reader<'a>);
 
-impl<'a> Run<'a> {
-    /// Reads `run`, which starts with a whole record.
+impl<'a> InboundMessages<'a> {
+    /// Iterates over `run`, which must start at a record boundary.
     pub fn new(run: &'a [u8]) -> Self {
         Self(Reader(run))
     }
 }
 
-impl<'a> Iterator for Run<'a> {
-    type Item = Heard<'a>;
+impl<'a> Iterator for InboundMessages<'a> {
+    type Item = InboundMessage<'a>;
 
     #[inline]
-    fn next(&mut self) -> Option<Heard<'a>> {
+    fn next(&mut self) -> Option<InboundMessage<'a>> {
         let length = self.0.u32()? as usize;
         let mut record = Reader(self.0.bytes(length)?);
         let tag = record.u32()?;
         let (subject, reply) = (record.u16()? as usize, record.u16()? as usize);
         let (headers, payload) = (record.u32()? as usize, record.u32()? as usize);
-        Some(Heard {
+        Some(InboundMessage {
             tag,
             subject: record.bytes(subject)?,
             reply: record.bytes(reply)?,
@@ -191,7 +191,7 @@ impl<'a> Iterator for Run<'a> {
     }
 }
 
-/// Little-endian numbers and byte strings from the front of a slice; None when it is too short.
+/// Reads little-endian integers and byte strings. Methods return `None` if the input is too short.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
@@ -218,14 +218,14 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    /// A byte string behind its length.
+    /// Reads a length-prefixed byte string.
     pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
         let length = self.u32()? as usize;
         self.bytes(length)
     }
 }
 
-/// Writes what [`Reader::string`] reads.
+/// Writes a length-prefixed byte string for [`Reader::string`].
 pub(crate) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
     out.extend_from_slice(&(string.len() as u32).to_le_bytes());
     out.extend_from_slice(string);
@@ -236,38 +236,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_gives_back_what_was_put_in() {
-        let one = Heard { tag: 16, subject: b"a.b", reply: b"r", headers: b"", payload: b"hello" };
-        let two = Heard { subject: b"c", headers: b"NATS/1.0\r\n\r\n", ..Heard::default() };
+    fn entry_round_trips() {
+        let one = InboundMessage { tag: 16, subject: b"a.b", reply: b"r", headers: b"", payload: b"hello" };
+        let two = InboundMessage { subject: b"c", headers: b"NATS/1.0\r\n\r\n", ..InboundMessage::default() };
         let mut run = Vec::new();
         one.write(&mut run);
         two.write(&mut run);
-        let mut entry = Entry::new(42);
+        let mut entry = EntryBuilder::new(42);
         assert!(entry.is_empty());
-        entry.publishes(&run);
+        entry.push_publishes(&run);
         let mut proposed = Vec::new();
-        push_record(&mut proposed, Kind::Time, |_| {});
-        entry.records(&proposed);
-        assert_eq!(entry.len(), HEAD + 5 + run.len() + 5);
+        push_record(&mut proposed, RecordKind::Time, |_| {});
+        entry.push_records(&proposed);
+        assert_eq!(entry.len(), HEADER_BYTES + 5 + run.len() + 5);
         let bytes = entry.into_bytes();
-        let (now, records) = open(&bytes).unwrap();
+        let (now, records) = decode(&bytes).unwrap();
         let records: Vec<_> = records.collect();
         assert_eq!(now, 42);
-        assert_eq!(records, [(Kind::Publishes, &run[..]), (Kind::Time, &[][..])]);
-        assert_eq!(Run::new(records[0].1).collect::<Vec<_>>(), [one, two]);
+        assert_eq!(records, [(RecordKind::Publishes, &run[..]), (RecordKind::Time, &[][..])]);
+        assert_eq!(InboundMessages::new(records[0].1).collect::<Vec<_>>(), [one, two]);
     }
 
     #[test]
-    fn what_is_cut_short_ends_the_reading() {
-        let mut entry = Entry::new(1);
+    fn truncated_input_ends_decoding() {
+        let mut entry = EntryBuilder::new(1);
         let mut run = Vec::new();
-        Heard { subject: b"a", payload: b"x", ..Heard::default() }.write(&mut run);
-        entry.publishes(&run);
+        InboundMessage { subject: b"a", payload: b"x", ..InboundMessage::default() }.write(&mut run);
+        entry.push_publishes(&run);
         let bytes = entry.into_bytes();
         for end in 0..bytes.len() {
-            assert!(open(&bytes[..end]).is_none_or(|(_, records)| records.count() == 0), "{end}");
+            assert!(decode(&bytes[..end]).is_none_or(|(_, records)| records.count() == 0), "{end}");
         }
-        assert!((0..run.len()).all(|end| Run::new(&run[..end]).next().is_none()));
-        assert!(open(&[9; 20]).is_none());
+        assert!((0..run.len()).all(|end| InboundMessages::new(&run[..end]).next().is_none()));
+        assert!(decode(&[9; 20]).is_none());
     }
 }

@@ -1,6 +1,7 @@
-//! Streams and their consumers: what the log orders, bytes in, effects out.
+//! Sans-IO JetStream core: streams, consumers, Raft and the WAL.
 //!
-//! Nothing here opens a file or a socket, starts a thread or reads a clock. Time comes in as an argument, storage through traits.
+//! This crate opens no files or sockets, starts no threads and reads no clock. Time is passed as an argument and
+//! storage is accessed through traits.
 #![forbid(unsafe_code)]
 
 pub mod backup;
@@ -8,7 +9,7 @@ pub mod consumer;
 pub mod entry;
 pub mod error_codes;
 pub mod formats;
-pub mod groups;
+pub mod raft;
 pub mod store;
 pub mod stream;
 mod times;

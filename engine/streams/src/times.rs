@@ -1,13 +1,13 @@
-//! Times and durations as texts: RFC 3339 with nanoseconds, and how Go writes durations.
+//! Formatting and parsing of RFC 3339 timestamps and Go-style durations.
 
 const SECOND_NS: i64 = 1_000_000_000;
 const DAY_S: i64 = 86_400;
 
-/// The time that stands for none.
+/// Go's zero time, which means unset.
 pub const UNSET: &str = "0001-01-01T00:00:00Z";
 
-/// Days since 1970 of a date, and back (proleptic Gregorian calendar).
-fn days_of(year: i64, month: i64, day: i64) -> i64 {
+/// Converts a proleptic Gregorian date to days since 1970.
+fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
     let of_era = year.rem_euclid(400);
@@ -15,7 +15,7 @@ fn days_of(year: i64, month: i64, day: i64) -> i64 {
     era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
 }
 
-fn date_of(days: i64) -> (i64, i64, i64) {
+fn civil_from_days(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
     let of_era = days.rem_euclid(146_097);
@@ -26,16 +26,16 @@ fn date_of(days: i64) -> (i64, i64, i64) {
     (year + era * 400 + i64::from(month <= 2), month, of_year - (153 * shifted + 2) / 5 + 1)
 }
 
-/// Writes a time in UTC; zeros at the end of the fraction are left out, as Go does.
+/// Writes a UTC timestamp without trailing fractional zeros, as Go does.
 pub fn push_time(out: &mut Vec<u8>, time_ns: i64) {
     let seconds = time_ns.div_euclid(SECOND_NS);
-    let (year, month, day) = date_of(seconds.div_euclid(DAY_S));
+    let (year, month, day) = civil_from_days(seconds.div_euclid(DAY_S));
     let of_day = seconds.rem_euclid(DAY_S);
     push_padded(out, year, 4);
-    for (before, number) in
+    for (separator, number) in
         [(b'-', month), (b'-', day), (b'T', of_day / 3600), (b':', of_day / 60 % 60), (b':', of_day % 60)]
     {
-        out.push(before);
+        out.push(separator);
         push_padded(out, number, 2);
     }
     let fraction = time_ns.rem_euclid(SECOND_NS);
@@ -56,8 +56,8 @@ fn push_padded(out: &mut Vec<u8>, number: i64, width: usize) {
     out.extend_from_slice(digits);
 }
 
-/// A time as text; the unset time for `i64::MIN`.
-pub fn time_text(time_ns: i64) -> String {
+/// Formats a timestamp; `i64::MIN` becomes [`UNSET`].
+pub fn format_time(time_ns: i64) -> String {
     if time_ns == i64::MIN {
         return UNSET.to_string();
     }
@@ -66,7 +66,7 @@ pub fn time_text(time_ns: i64) -> String {
     String::from_utf8(out).unwrap_or_default()
 }
 
-/// Reads RFC 3339. Times too far away to count are the nearest that do; the unset time is `i64::MIN`.
+/// Parses RFC 3339. Out-of-range times saturate, and [`UNSET`] becomes `i64::MIN`.
 pub fn parse_time(text: &str) -> Option<i64> {
     if text == UNSET {
         return Some(i64::MIN);
@@ -107,12 +107,12 @@ pub fn parse_time(text: &str) -> Option<i64> {
         }
         _ => return None,
     };
-    let seconds = days_of(year, month, day) * DAY_S + hour * 3600 + minute * 60 + second - offset;
+    let seconds = days_from_civil(year, month, day) * DAY_S + hour * 3600 + minute * 60 + second - offset;
     Some(seconds.saturating_mul(SECOND_NS).saturating_add(fraction))
 }
 
 /// A duration as Go prints it: `1m30s`, `1.5s`, `250ms`.
-pub fn duration_text(duration_ns: i64) -> String {
+pub fn format_duration(duration_ns: i64) -> String {
     let (sign, ns) = (if duration_ns < 0 { "-" } else { "" }, duration_ns.unsigned_abs());
     if ns == 0 {
         return "0s".to_string();
@@ -150,7 +150,7 @@ pub fn duration_text(duration_ns: i64) -> String {
     text
 }
 
-/// Reads a duration as Go does: numbers with units, added up. None for anything else, and for what does not fit.
+/// Parses a Go duration such as `1m30s`. Returns `None` on invalid input or overflow.
 pub fn parse_duration(text: &str) -> Option<i64> {
     let (negative, mut rest) = match text.as_bytes().first()? {
         b'-' => (true, text.get(1..)?),
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read_as_they_are_written() {
+    fn timestamps_round_trip() {
         for (ns, text) in [
             (0, "1970-01-01T00:00:00Z"),
             (1_709_210_096_000_000_000, "2024-02-29T12:34:56Z"),
@@ -203,7 +203,7 @@ mod tests {
             (-1, "1969-12-31T23:59:59.999999999Z"),
             (i64::MIN, UNSET),
         ] {
-            assert_eq!(time_text(ns), text);
+            assert_eq!(format_time(ns), text);
             assert_eq!(parse_time(text), Some(ns), "{text}");
         }
         assert_eq!(parse_time("2024-02-29T14:34:56+02:00"), Some(1_709_210_096_000_000_000));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_written_as_go_does() {
+    fn durations_match_go_format() {
         for (ns, text) in [
             (0, "0s"),
             (1_000_000_000, "1s"),
@@ -225,7 +225,7 @@ mod tests {
             (999, "999ns"),
             (-2_000_000_000, "-2s"),
         ] {
-            assert_eq!(duration_text(ns), text);
+            assert_eq!(format_duration(ns), text);
             assert_eq!(parse_duration(text), Some(ns), "{text}");
         }
         assert_eq!(parse_duration("1m30s"), Some(90_000_000_000));

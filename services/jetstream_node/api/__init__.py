@@ -1,1 +1,1 @@
-"""Requests about streams: read, judged, answered (reference: jetstream 1 to 8)."""
+"""The JetStream API: routing, validation and handling of `$JS.API` requests."""

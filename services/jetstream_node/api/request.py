@@ -1,4 +1,4 @@
-"""A request about streams, taken apart, and what its answers have in common."""
+"""The parsed API request, and response builders shared by the handlers."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
-from services.jetstream_node.accounts import Account, Consumer, Stream
-from services.jetstream_node.configs import Config
-from services.jetstream_node.refusals import Refusal
+from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
@@ -21,52 +21,63 @@ Payload = dict[str, Any]
 
 
 class Request(Struct, frozen=True, kw_only=True):
-    """Who asks for what. `words` are the parts of the subject that the call leaves open; `now_ns` is the wall clock."""
+    """An API request. `args` are the subject tokens matched by the endpoint's wildcards; `now_ns` is wall-clock time."""
 
     account: Account
-    words: tuple[str, ...]
+    args: tuple[str, ...]
     body: bytes
     now_ns: int
     headers: bytes = b""
 
     @property
     def now(self) -> str:
-        """The time as answers have it."""
+        """The request time in RFC 3339 format."""
         return rfc3339(self.now_ns)
 
     def stream(self) -> Stream:
-        """The stream that the subject names. Raises Refusal."""
-        stream = self.account.streams.get(self.words[0])
+        """Return the stream named in the subject, or raise ApiError."""
+        stream = self.account.streams.get(self.args[0])
         if stream is None:
-            raise Refusal(ErrorCode.STREAM_NOT_FOUND)
+            raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         return stream
 
     def consumer(self) -> tuple[Stream, Consumer]:
-        """The stream and the consumer that the subject names. Raises Refusal."""
+        """Return the stream and consumer named in the subject, or raise ApiError."""
         stream = self.stream()
-        consumer = stream.consumers.get(self.words[1])
+        consumer = stream.consumers.get(self.args[1])
         if consumer is None:
-            raise Refusal(ErrorCode.CONSUMER_NOT_FOUND)
+            raise ApiError(ErrorCode.CONSUMER_NOT_FOUND)
         return stream, consumer
 
 
-def page(found: list[T], offset: int, *, limit: int) -> tuple[Payload, list[T]]:
-    """What a page says of itself, and the page."""
-    at = min(max(offset, 0), len(found))
-    return {"total": len(found), "offset": at, "limit": limit}, found[at : at + limit]
+def paginate(items: list[T], offset: int, *, limit: int) -> tuple[Payload, list[T]]:
+    """Return the paging fields of the response and the items on the requested page."""
+    start = min(max(offset, 0), len(items))
+    return {"total": len(items), "offset": start, "limit": limit}, items[start : start + limit]
 
 
-def consumer_info(stream: Stream, consumer: Consumer, view: Payload, config: Config, *, now: str) -> Payload:
-    """What answers have of a consumer: `view` is what its stream says, `config` what is shown of its configuration."""
+def build_consumer_info(stream: Stream, consumer: Consumer, view: Payload, config: Config, *, now: str) -> Payload:
+    """Build consumer info from the stream worker's `view` and the rendered `config`."""
     info: Payload = {
-        "stream_name": stream.name, "name": consumer.name, "created": consumer.created, "config": config,
-    }  # fmt: skip
-    info |= {name: view[name] for name in _CONSUMER_MEMBERS if name in view}
+        "stream_name": stream.name,
+        "name": consumer.name,
+        "created": consumer.created,
+        "config": config,
+    }
+    info |= {name: view[name] for name in _CONSUMER_FIELDS if name in view}
     info["ts"] = now
     return info | {name: view[name] for name in ("priority_groups", "reset_seq") if name in view}
 
 
-_CONSUMER_MEMBERS: Final = (
-    "delivered", "ack_floor", "num_ack_pending", "num_redelivered", "num_waiting", "num_pending", "cluster",
-    "push_bound", "paused", "pause_remaining",
-)  # fmt: skip
+_CONSUMER_FIELDS: Final = (
+    "delivered",
+    "ack_floor",
+    "num_ack_pending",
+    "num_redelivered",
+    "num_waiting",
+    "num_pending",
+    "cluster",
+    "push_bound",
+    "paused",
+    "pause_remaining",
+)

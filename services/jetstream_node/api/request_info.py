@@ -1,7 +1,7 @@
-"""Who asks, where a server asks on behalf of an account (reference: security 5.5). Pure.
+"""Parser for the `Nats-Request-Info` header.
 
-A nats-server without streams of its own passes a request about streams on twice: in the account of whoever asks, and with
-this in the system account.
+A nats-server without JetStream forwards each API request twice: in the requester's account, and with this header in the
+system account.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from typing import Final
 _NAME: Final = b"nats-request-info"
 
 
-def asking_account(headers: bytes) -> str:
-    """The account that a request in another one was made for; empty when nothing tells."""
+def parse_requester_account(headers: bytes) -> str:
+    """Return the account that a forwarded request came from, or an empty string if it is unknown."""
     for line in headers.split(b"\r\n")[1:]:
         name, _, value = line.partition(b":")
         if name.strip().lower() == _NAME:
             try:
-                told = json.loads(value)
+                info = json.loads(value)
             except ValueError:
                 return ""
-            return str(told.get("acc", "")) if isinstance(told, dict) else ""
+            return str(info.get("acc", "")) if isinstance(info, dict) else ""
     return ""

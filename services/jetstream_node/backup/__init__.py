@@ -1,1 +1,1 @@
-"""Backups of streams, and the way back."""
+"""Stream backup and restore."""

@@ -8,9 +8,9 @@ from typing import Annotated, Any, Final, TypeAlias
 
 import msgspec
 
-from services.jetstream_node.backup.archive import CONSUMERS, MAGIC, STATE, entry, varints
-from services.jetstream_node.configs import Config
-from services.jetstream_node.consumers.config import consumer_config, shown_consumer
+from services.jetstream_node.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry, read_varints
+from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
+from services.jetstream_node.schema.config import Config
 
 JsonObject: TypeAlias = Mapping[str, Any]
 Sequence: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
@@ -39,8 +39,8 @@ class ConsumerState(msgspec.Struct, frozen=True):
     pending: dict[int, Pending] | None = None
     redelivered: dict[int, int] = {}
 
-    def resolved(self) -> ConsumerState:
-        """With an unknown set of pending messages, delivery starts again at the ack floor."""
+    def resolve(self) -> ConsumerState:
+        """Return a state with a known pending set. If the set is unknown, delivery restarts at the ack floor."""
         if self.pending is not None:
             return self
         is_settled = self.delivered.consumer_seq == self.ack_floor.consumer_seq or bool(self.redelivered)
@@ -55,10 +55,13 @@ class SavedConsumer(msgspec.Struct, frozen=True):
 
 
 def decode_state_file(data: bytes) -> ConsumerState:
-    """Reads nats-server's `o.dat`, whose sequences are relative to the ack floor. Raises ValueError."""
+    """Decode nats-server's `o.dat`, whose sequences are relative to the ack floor.
+
+    Raise ValueError if it is invalid.
+    """
     if not data.startswith(_STATE_FILE_HEADER):
         raise ValueError("a consumer's state has an unknown version")
-    numbers = varints(data[len(_STATE_FILE_HEADER) :])
+    numbers = read_varints(data[len(_STATE_FILE_HEADER) :])
 
     def read() -> int:
         if (number := next(numbers, None)) is None:
@@ -76,28 +79,33 @@ def decode_state_file(data: bytes) -> ConsumerState:
     return ConsumerState(delivered, floor, pending, redelivered)
 
 
-def archive_head(state: JsonObject, consumers: list[JsonObject]) -> bytes:
-    """The entries before the messages. `consumers` is the stream thread's answer to `states`."""
+def encode_archive_head(state: JsonObject, consumers: list[JsonObject]) -> bytes:
+    """Encode the entries that precede the messages. `consumers` is the result of the stream worker's `states` query."""
     heads = []
     for consumer in consumers:
-        config = consumer_config(consumer["config"])
+        config = build_consumer_config(consumer["config"])
         if not config["direct"]:
-            saved = json.dumps({"config": shown_consumer(config), "state": consumer["state"]})
-            heads.append(entry(f"{CONSUMERS}{consumer['name']}", saved.encode()))
-    return MAGIC + entry(STATE, json.dumps({**state, "consumer_count": len(heads)}).encode()) + b"".join(heads)
+            saved = json.dumps({"config": render_consumer_config(config), "state": consumer["state"]})
+            heads.append(encode_entry(f"{CONSUMERS}{consumer['name']}", saved.encode()))
+    return MAGIC + encode_entry(STATE, json.dumps({**state, "consumer_count": len(heads)}).encode()) + b"".join(heads)
 
 
-def set_state_order(name: str, state: ConsumerState) -> JsonObject:
-    """The command that gives a consumer this position."""
-    return {"set_state": {"name": name, "state": msgspec.to_builtins(state.resolved(), str_keys=True)}}
+def build_set_state_command(name: str, state: ConsumerState) -> JsonObject:
+    """Build the command that sets a consumer's position."""
+    return {"set_state": {"name": name, "state": msgspec.to_builtins(state.resolve(), str_keys=True)}}
 
 
-def restoring_orders(consumers: Mapping[str, SavedConsumer], *, now: str) -> Iterator[JsonObject]:
-    """All consumers are first created at the start of the stream, so that an interest stream keeps every message."""
-    configs = {name: consumer_config(saved.config) for name, saved in consumers.items()}
+def build_restore_commands(consumers: Mapping[str, SavedConsumer], *, now: str) -> Iterator[JsonObject]:
+    """Yield the commands that restore consumers.
+
+    All consumers are first created at the start of the stream, so that an interest stream retains every message.
+    """
+    configs = {name: build_consumer_config(saved.config) for name, saved in consumers.items()}
     configs = {name: config for name, config in configs.items() if not config["direct"]}
     for name, config in configs.items():
-        yield {"create_consumer": {"name": name, "config": shown_consumer(config | _FROM_START), "created": now}}
+        yield {
+            "create_consumer": {"name": name, "config": render_consumer_config(config | _FROM_START), "created": now}
+        }
     for name, config in configs.items():
-        yield set_state_order(name, consumers[name].state)
-        yield {"create_consumer": {"name": name, "config": shown_consumer(config), "created": now}}
+        yield build_set_state_command(name, consumers[name].state)
+        yield {"create_consumer": {"name": name, "config": render_consumer_config(config), "created": now}}

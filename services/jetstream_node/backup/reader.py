@@ -16,7 +16,7 @@ import msgspec
 
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
 from services.jetstream_node.backup.consumers import SavedConsumer, Sequence, decode_state_file
-from services.jetstream_node.configs import Config
+from services.jetstream_node.schema.config import Config
 from services.shared.engine.archives import FileStoreReader, Summary, summarize
 from services.shared.engine.layers import S2Error, S2Session
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 BATCH_BYTES: Final = 768 << 10
 ENTRY_BYTES_MAX: Final = 80 << 20
-"""Above the highest `max_payload`."""
+"""Larger than the highest allowed `max_payload`."""
 TAR_MEMBER_BYTES_MAX: Final = 512 << 20
 
 
@@ -44,7 +44,7 @@ class Batch(NamedTuple):
 
 
 class Backup(NamedTuple):
-    """An opened backup. `data` reads on in the file; pass it to `batches`."""
+    """An open backup. `data` lazily reads the rest of the file; pass it to `split_batches`."""
 
     last_seq: int
     consumers: dict[str, SavedConsumer]
@@ -79,33 +79,33 @@ class _Decompressor(io.RawIOBase):
 
 
 def open_backup(file: IO[bytes], bounds: StreamBounds) -> Backup:
-    """`bounds` is from the state that was saved beside the backup."""
+    """Open a backup in either format. `bounds` comes from the stream state saved with it."""
     plain = io.BufferedReader(_Decompressor(file))
     if plain.read(len(MAGIC)) != MAGIC:
         return _open_tar(file, bounds)
-    pieces, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
-    for piece in pieces:
-        buffer += piece
-        while (found := read_entry(buffer)) is not None:
-            if found.seq or not found.name:
-                return Backup(bounds.last_seq, consumers, chain([bytes(buffer)], pieces))
-            if found.name == STATE:
-                bounds = msgspec.json.decode(found.payload, type=StreamBounds)
-            elif found.name.startswith(CONSUMERS):
-                consumers[found.name.removeprefix(CONSUMERS)] = msgspec.json.decode(found.payload, type=SavedConsumer)
+    chunks, buffer, consumers = iter(partial(plain.read, BATCH_BYTES), b""), bytearray(), dict[str, SavedConsumer]()
+    for chunk in chunks:
+        buffer += chunk
+        while (entry := read_entry(buffer)) is not None:
+            if entry.seq or not entry.name:
+                return Backup(bounds.last_seq, consumers, chain([bytes(buffer)], chunks))
+            if entry.name == STATE:
+                bounds = msgspec.json.decode(entry.payload, type=StreamBounds)
+            elif entry.name.startswith(CONSUMERS):
+                consumers[entry.name.removeprefix(CONSUMERS)] = msgspec.json.decode(entry.payload, type=SavedConsumer)
             else:
-                raise ValueError(f"the archive has an unknown entry {found.name[:100]!r}")
-            del buffer[: found.size]
+                raise ValueError(f"the archive has an unknown entry {entry.name[:100]!r}")
+            del buffer[: entry.size]
         _check_entry_size(len(buffer))
     raise ValueError("unexpected EOF")
 
 
-def batches(data: Iterable[bytes], *, after: int = 0) -> Iterator[Batch]:
-    """Cuts entries into batches of about `BATCH_BYTES`, leaving out sequences up to `after`."""
+def split_batches(data: Iterable[bytes], *, after: int = 0) -> Iterator[Batch]:
+    """Split entries into batches of about `BATCH_BYTES`, skipping sequences up to `after`."""
     buffer = b""
-    for piece in data:
-        for offset in range(0, len(piece), BATCH_BYTES):
-            buffer += piece[offset : offset + BATCH_BYTES]
+    for chunk in data:
+        for offset in range(0, len(chunk), BATCH_BYTES):
+            buffer += chunk[offset : offset + BATCH_BYTES]
             summary = summarize(buffer, after=after)
             if summary.messages:
                 yield Batch(buffer[summary.start : summary.end], summary)
@@ -151,7 +151,7 @@ def _tar_members(file: IO[bytes]) -> Iterator[_TarMember]:
                     raise ValueError(f"{member.name!r} in the archive is above {TAR_MEMBER_BYTES_MAX >> 20} MiB")
                 if member.isfile() and (content := tar.extractfile(member)) is not None:
                     yield _TarMember(member.name.replace("\\", "/").split("/"), content.read())
-            # tarfile takes a file that is cut between two members as complete. A whole one ends with two empty blocks.
+            # tarfile does not detect truncation between members. A complete archive ends with two zero blocks.
             if tar.fileobj.read(tarfile.BLOCKSIZE) != bytes(tarfile.BLOCKSIZE):
                 raise ValueError("unexpected EOF")
     except tarfile.TarError as error:

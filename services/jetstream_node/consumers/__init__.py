@@ -1,1 +1,1 @@
-"""What a consumer may be. Pure."""
+"""Consumer configuration and its validation. No I/O."""

@@ -1,1 +1,1 @@
-"""Which streams there are, as a machine that follows the entries of the log."""
+"""The meta group's state machine and its bootstrap, identity and placement rules."""

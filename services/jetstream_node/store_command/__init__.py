@@ -1,1 +1,1 @@
-"""The program behind `natsfleet store`."""
+"""The `natsfleet store` command."""

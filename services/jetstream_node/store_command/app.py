@@ -13,13 +13,13 @@ from typing import Final
 from urllib.parse import quote
 
 from services.jetstream_node.backup.archive import END
-from services.jetstream_node.backup.consumers import archive_head
-from services.jetstream_node.file_keys import LockedError
-from services.jetstream_node.offline_store import Copy, StoppedStore, stopped_store
-from services.jetstream_node.streams.config import shown_stream, stream_config
+from services.jetstream_node.backup.consumers import encode_archive_head
+from services.jetstream_node.storage.encryption import DecryptionError
+from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
+from services.jetstream_node.streams.config import build_stream_config, render_stream_config
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.layers import S2Session
-from services.shared.runtime.held_directory import DirectoryHeldError
+from services.shared.files.directory_lock import DirectoryLockedError
 
 KEY_VARIABLE: Final = "JS_KEY"
 PROGRESS_S: Final = 1.0
@@ -27,7 +27,7 @@ EXIT_DAMAGED: Final = 1
 EXIT_FAILED: Final = 2
 
 
-def _parser() -> argparse.ArgumentParser:
+def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="natsfleet store",
         description="Reads the JetStream store of a stopped node without changing it.",
@@ -41,58 +41,59 @@ def _parser() -> argparse.ArgumentParser:
     ):
         command = commands.add_parser(name, help=text, description=text)
         command.add_argument("store_dir", metavar="DIR", help="the node's store_dir")
-        command.add_argument("--stream", help="only streams of this name")
+        command.add_argument("--stream", help="read only streams with this name")
         command.add_argument(
-            "--quarantined", action="store_true", help="the quarantined copies instead of the live ones"
+            "--quarantined", action="store_true", help="read the quarantined replicas instead of the live ones"
         )
         if name == "export":
             command.add_argument("target", metavar="TARGET", type=Path)
     return parser
 
 
-def run_store(words: list[str]) -> int:
-    """Runs the subcommand; returns the exit code."""
-    arguments = _parser().parse_args(words)
+def run_store(argv: list[str]) -> int:
+    """Run the subcommand and return the exit code."""
+    arguments = _build_parser().parse_args(argv)
     try:
-        with stopped_store(
+        with open_store(
             arguments.store_dir, JetStreamOptions(encryption_key=os.environ.get(KEY_VARIABLE, ""))
         ) as store:
-            return _visit(store, arguments)
-    except LockedError:
+            return _process_replicas(store, arguments)
+    except DecryptionError:
         print(f"natsfleet store: the store is encrypted; put its key into ${KEY_VARIABLE}", file=sys.stderr)
-    except (OSError, ValueError, DirectoryHeldError) as error:
+    except (OSError, ValueError, DirectoryLockedError) as error:
         print(f"natsfleet store: {error}", file=sys.stderr)
     return EXIT_FAILED
 
 
-def _visit(store: StoppedStore, arguments: argparse.Namespace) -> int:
-    copies = [
-        copy
-        for copy in store.copies()
-        if copy.is_quarantined == arguments.quarantined and arguments.stream in (None, copy.name)
+def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
+    replicas = [
+        replica
+        for replica in store.replicas()
+        if replica.is_quarantined == arguments.quarantined and arguments.stream in (None, replica.name)
     ]
-    if arguments.stream and not copies:
+    if arguments.stream and not replicas:
         raise ValueError(f"the store has no stream {arguments.stream!r}")
     problems = _report("store", store.take_findings())
-    for number, copy in enumerate(copies, 1):
+    for number, replica in enumerate(replicas, 1):
         try:
-            store.open(copy)
+            store.open(replica)
         except OSError as error:
-            problems += _report(f"{copy.path} {_printable(copy.name)}", [f"cannot be opened: {error}"])
+            problems += _report(f"{replica.path} {_printable(replica.name)}", [f"cannot be opened: {error}"])
             continue
-        info = store.view("info")
-        label, state = _printable(f"{copy.account or '?'} > {info['config']['name']}"), info["state"]
+        info = store.query("info")
+        label, state = _printable(f"{replica.account or '?'} > {info['config']['name']}"), info["state"]
         print(
-            f"[{number}/{len(copies)}] {label}: {state['messages']} messages ({state['first_seq']} to {state['last_seq']}), "
-            f"{state['bytes']} bytes, {state['consumer_count']} consumers, in {copy.path}",
+            f"[{number}/{len(replicas)}] {label}: {state['messages']} messages "
+            f"({state['first_seq']} to {state['last_seq']}), "
+            f"{state['bytes']} bytes, {state['consumer_count']} consumers, in {replica.path}",
             flush=True,
         )
         if arguments.command == "export":
-            _export(store, copy, arguments.target)
+            _export(store, replica, arguments.target)
         elif arguments.command == "verify":
             print(f"  read {sum(map(len, _read(store)))} bytes")
         problems += _report(label, store.take_findings())
-    print(f"{len(copies)} stream(s), {problems} problem(s)")
+    print(f"{len(replicas)} stream(s), {problems} problem(s)")
     return EXIT_DAMAGED if problems else 0
 
 
@@ -106,30 +107,30 @@ def _report(label: str, findings: list[str]) -> int:
     return len(findings)
 
 
-def _read(store: StoppedStore) -> Iterator[bytes]:
-    """The messages of the open copy, with progress on standard error."""
-    last, due = store.view("info")["state"]["last_seq"], time.monotonic() + PROGRESS_S
-    for piece in store.pieces():
+def _read(store: StoreReader) -> Iterator[bytes]:
+    """Yield the messages of the open replica, printing progress to stderr."""
+    last, due = store.query("info")["state"]["last_seq"], time.monotonic() + PROGRESS_S
+    for chunk in store.read_chunks():
         if time.monotonic() > due:
             due = time.monotonic() + PROGRESS_S
-            print(f"  at sequence {piece.following or last} of {last}", file=sys.stderr)
-        yield piece.data
+            print(f"  at sequence {chunk.next_seq or last} of {last}", file=sys.stderr)
+        yield chunk.data
 
 
 def _file_name(name: str) -> str:
     return quote(name, safe="$").replace(".", "%2E")
 
 
-def _export(store: StoppedStore, copy: Copy, target: Path) -> None:
-    info, packer = store.view("info"), S2Session("s2_fast")
-    owner = copy.account if copy.account and not copy.is_quarantined else os.path.basename(copy.path)
-    folder = target / _file_name(owner) / _file_name(info["config"]["name"])
-    folder.mkdir(parents=True, mode=0o700)
-    with (folder / "stream.tar.s2").open("wb") as archive:
-        archive.write(packer.pack(archive_head(info["state"], store.view("states")["consumers"])))
-        archive.writelines(map(packer.pack, _read(store)))
-        archive.write(packer.pack(END))
+def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
+    info, compressor = store.query("info"), S2Session("s2_fast")
+    owner = replica.account if replica.account and not replica.is_quarantined else os.path.basename(replica.path)
+    directory = target / _file_name(owner) / _file_name(info["config"]["name"])
+    directory.mkdir(parents=True, mode=0o700)
+    with (directory / "stream.tar.s2").open("wb") as archive:
+        archive.write(compressor.compress(encode_archive_head(info["state"], store.query("states")["consumers"])))
+        archive.writelines(map(compressor.compress, _read(store)))
+        archive.write(compressor.compress(END))
     # Written last: an interrupted export cannot be restored by mistake.
-    about = {"config": shown_stream(stream_config(info["config"])), "state": info["state"]}
-    (folder / "backup.json").write_text(json.dumps(about, indent=2), encoding="utf-8")
-    print(f"  exported to {folder}")
+    metadata = {"config": render_stream_config(build_stream_config(info["config"])), "state": info["state"]}
+    (directory / "backup.json").write_text(json.dumps(metadata, indent=2), encoding="utf-8")
+    print(f"  exported to {directory}")

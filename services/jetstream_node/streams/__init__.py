@@ -1,1 +1,1 @@
-"""What a stream may be. Pure."""
+"""Stream configuration, validation, subjects and advisories, and the stream registry. No I/O."""

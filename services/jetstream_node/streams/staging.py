@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.configs import Config
+from services.jetstream_node.schema.config import Config
 
 STAGED_KEY: Final = "natsfleet.migrating"
 _SUSPENDED: Final = {
@@ -21,10 +21,13 @@ _SUSPENDED: Final = {
 
 
 def is_staged(config: Config) -> bool:
-    """Whether a stream is being imported."""
+    """Return whether a stream is being imported."""
     return STAGED_KEY in config.get("metadata", ())
 
 
 def engine_config(config: Config) -> Config:
-    """A staged stream learns of deletions late, so its own limits would remove messages that the origin still has."""
+    """Return the configuration for the stream worker, with limits suspended while the stream is staged.
+
+    A staged stream learns of deletions late, so its own limits would remove messages that the origin still has.
+    """
     return config | _SUSPENDED if is_staged(config) else config

@@ -1,1 +1,1 @@
-"""Questions about the JetStream cluster as a whole: quorum, safe stops and stalled consumers."""
+"""JetStream cluster diagnostics: quorum, safe-to-stop checks and stalled consumers."""

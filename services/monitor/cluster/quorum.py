@@ -1,4 +1,7 @@
-"""Merges the nodes' reports into the quorum of each Raft group. A replica counts only if it and its leader agree."""
+"""Compute each Raft group's quorum from the nodes' reports.
+
+A replica is healthy only if both it and its leader report so.
+"""
 
 from __future__ import annotations
 
@@ -7,11 +10,11 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from services.shared.member.reports import Group, JetStreamReport, Replica
+from services.shared.system.reports import Group, JetStreamReport, Replica
 
 
 class ReplicaHealth(msgspec.Struct, frozen=True):
-    """`problem` is empty for a replica that counts towards the quorum. `lag` is in Raft entries."""
+    """The health of one replica. `problem` is empty if it counts towards the quorum; `lag` is in Raft entries."""
 
     server: str
     problem: str
@@ -19,7 +22,7 @@ class ReplicaHealth(msgspec.Struct, frozen=True):
 
 
 class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
-    """One group. `account` and `stream` are empty for the meta group."""
+    """The quorum state of one Raft group. `account` and `stream` are empty for the meta group."""
 
     group: str
     account: str
@@ -33,7 +36,7 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def healthy(self) -> list[str]:
-        """The servers whose replicas count."""
+        """The servers whose replicas count towards the quorum."""
         return [replica.server for replica in self.replicas if not replica.problem]
 
     @property
@@ -43,11 +46,11 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_quorum(self) -> bool:
-        """Whether it has a leader and enough healthy replicas."""
+        """Whether the group has a leader and enough healthy replicas."""
         return bool(self.leader) and len(self.healthy) >= self.quorum_needed
 
     def explain(self) -> str:
-        """The state in words."""
+        """Return a human-readable description of the group's state."""
         state = f"is led by {self.leader}" if self.leader else "has no leader"
         counts = (
             f"{len(self.healthy)} of {len(self.replicas)} replicas are healthy, a quorum needs {self.quorum_needed}"
@@ -58,26 +61,26 @@ class GroupQuorum(msgspec.Struct, frozen=True, kw_only=True):
         return ". ".join([f"{self.group[0].upper()}{self.group[1:]} {state}; {counts}", *notes]) + "."
 
 
-def quorums(reports: Sequence[JetStreamReport]) -> list[GroupQuorum]:
-    """Every group that any node knows of."""
+def compute_quorums(reports: Sequence[JetStreamReport]) -> list[GroupQuorum]:
+    """Return the quorum state of every group that appears in any report."""
     nodes = {report.name: report for report in reports}
     views: defaultdict[str, dict[str, Group]] = defaultdict(dict)
     for report in reports:
         for group in report.groups:
             views[group.title][report.name] = group
-    return [_quorum(each, nodes) for each in views.values()]
+    return [_compute_quorum(group_views, nodes) for group_views in views.values()]
 
 
-def _quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamReport]) -> GroupQuorum:
+def _compute_quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamReport]) -> GroupQuorum:
     replicas = {name: view.replica for name, view in views.items() if view.replica is not None}
     term = max((replica.term for replica in replicas.values()), default=0)
-    leader = next((name for name, each in replicas.items() if each.leader == name and each.term == term), "")
+    leader = next((name for name, replica in replicas.items() if replica.leader == name and replica.term == term), "")
     group = views[leader] if leader else next(iter(views.values()))
-    leading = replicas[leader] if leader else Replica(voters=group.peers)
-    members = sorted({*leading.voters, *(peer for view in views.values() for peer in view.peers)})
-    followers = {follower.name: follower for follower in leading.followers}
+    leader_replica = replicas[leader] if leader else Replica(voters=group.peers)
+    members = sorted({*leader_replica.voters, *(peer for view in views.values() for peer in view.peers)})
+    followers = {follower.name: follower for follower in leader_replica.followers}
 
-    def problem(name: str) -> str:
+    def find_problem(name: str) -> str:
         if name not in nodes:
             return "the node is unreachable"
         if nodes[name].is_lame_duck:
@@ -88,7 +91,7 @@ def _quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamReport]) ->
             return "the node has not opened its replica"
         if replicas[name].problem or not leader:
             return replicas[name].problem or "it has no leader"
-        if name not in leading.voters:
+        if name not in leader_replica.voters:
             return "this replica is not a voter yet"
         is_current = name in followers and followers[name].is_current and replicas[name].term == term
         return "" if name == leader or is_current else "this replica is behind its leader"
@@ -99,10 +102,12 @@ def _quorum(views: Mapping[str, Group], nodes: Mapping[str, JetStreamReport]) ->
         stream=group.stream,
         storage=group.storage,
         leader=leader,
-        quorum_needed=len(leading.voters) // 2 + 1,
+        quorum_needed=len(leader_replica.voters) // 2 + 1,
         configured_replicas=group.configured_replicas,
         replicas=[
-            ReplicaHealth(name, problem(name), followers[name].lag if name in followers else 0) for name in members
+            ReplicaHealth(name, find_problem(name), followers[name].lag if name in followers else 0) for name in members
         ],
-        is_changing=leading.is_changing or members != leading.voters or any(view.is_moving for view in views.values()),
+        is_changing=leader_replica.is_changing
+        or members != leader_replica.voters
+        or any(view.is_moving for view in views.values()),
     )

@@ -1,4 +1,4 @@
-"""Decides whether a node can stop without a Raft group losing its quorum. Any doubt is a no."""
+"""Check whether a node can stop without any Raft group losing its quorum. Uncertain cases count as unsafe."""
 
 from __future__ import annotations
 
@@ -6,12 +6,15 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from services.monitor.cluster.quorum import GroupQuorum, quorums
-from services.shared.member.reports import JetStreamReport
+from services.monitor.cluster.quorum import GroupQuorum, compute_quorums
+from services.shared.system.reports import JetStreamReport
 
 
-class EndangeredGroup(msgspec.Struct, frozen=True):
-    """`unavoidable`: it is healthy but has only two replicas, so waiting does not help."""
+class AtRiskGroup(msgspec.Struct, frozen=True):
+    """A group that would lose its quorum.
+
+    `unavoidable` means it is healthy but has only two replicas, so waiting will not help.
+    """
 
     account: str
     stream: str
@@ -27,48 +30,48 @@ class PausedStream(msgspec.Struct, frozen=True):
     storage: str
 
 
-class StopVerdict(msgspec.Struct, frozen=True, kw_only=True):
-    """The body of `/safe-to-stop`. `error` says why nothing could be checked."""
+class SafeToStopResult(msgspec.Struct, frozen=True, kw_only=True):
+    """The response body of `/safe-to-stop`. `error` is set if the check could not run."""
 
     server: str
     safe: bool
     error: str = ""
-    would_lose_quorum: list[EndangeredGroup] = []
+    would_lose_quorum: list[AtRiskGroup] = []
     would_pause: list[PausedStream] = []
     cluster_protocol: int = 0
     store_format: int = 0
 
 
-def judge_stop(reports: Sequence[JetStreamReport]) -> StopVerdict:
-    """For the node of the first report."""
-    own, nodes = reports[0], {report.name: report for report in reports}
-    endangered, paused = [], []
-    for group in quorums(reports):
+def check_safe_to_stop(reports: Sequence[JetStreamReport]) -> SafeToStopResult:
+    """Check whether the node that sent the first report can stop safely."""
+    local, nodes = reports[0], {report.name: report for report in reports}
+    at_risk, paused = [], []
+    for group in compute_quorums(reports):
         members = [replica.server for replica in group.replicas]
-        if members == [own.name] and group.stream:
+        if members == [local.name] and group.stream:
             paused.append(PausedStream(group.account, group.stream, group.storage))
-        elif own.name in members and (reason := _objection(group, own.name, nodes)):
+        elif local.name in members and (reason := _find_quorum_risk(group, local.name, nodes)):
             unavoidable = len(members) == len(group.healthy) == 2 and not group.is_changing
-            endangered.append(EndangeredGroup(group.account, group.stream, reason, unavoidable))
-    return StopVerdict(
-        server=own.name,
-        safe=not endangered,
-        would_lose_quorum=endangered,
+            at_risk.append(AtRiskGroup(group.account, group.stream, reason, unavoidable))
+    return SafeToStopResult(
+        server=local.name,
+        safe=not at_risk,
+        would_lose_quorum=at_risk,
         would_pause=paused,
-        cluster_protocol=own.cluster_protocol,
-        store_format=own.store_format,
+        cluster_protocol=local.cluster_protocol,
+        store_format=local.store_format,
     )
 
 
-def _objection(group: GroupQuorum, stopping: str, nodes: Mapping[str, JetStreamReport]) -> str:
+def _find_quorum_risk(group: GroupQuorum, stopping: str, nodes: Mapping[str, JetStreamReport]) -> str:
     if len(group.replicas) == 1 and group.leader:
         return ""  # the meta group of a standalone server
     if group.is_changing:
         return f"The members of {group.group} are changing."
-    rest = [name for name in group.healthy if name != stopping]
-    if len(rest) < group.quorum_needed:
+    remaining = [name for name in group.healthy if name != stopping]
+    if len(remaining) < group.quorum_needed:
         return group.explain()
-    for name in rest:
-        if lost := [other for other in rest if other not in nodes[name].reachable]:
-            return f"In {group.group}, {name} does not reach {', '.join(lost)}."
+    for name in remaining:
+        if unreachable := [other for other in remaining if other not in nodes[name].reachable]:
+            return f"In {group.group}, {name} cannot reach {', '.join(unreachable)}."
     return ""

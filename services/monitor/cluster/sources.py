@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
-SILENT_NS: Final = 15_000_000_000
-"""An origin sends a heartbeat every second."""
+HEARTBEAT_TIMEOUT_NS: Final = 15_000_000_000
+"""An origin stream sends a heartbeat every second; after this long without one it counts as disconnected."""
 
 
 class _External(msgspec.Struct, frozen=True):
@@ -20,7 +20,7 @@ class _Error(msgspec.Struct, frozen=True):
 
 
 class Source(msgspec.Struct, frozen=True):
-    """`active` is the time since the origin's last message or heartbeat in nanoseconds, or -1."""
+    """A mirror or source. `active` is the time in nanoseconds since the origin's last message or heartbeat, or -1."""
 
     name: str
     lag: int = 0
@@ -30,8 +30,10 @@ class Source(msgspec.Struct, frozen=True):
 
     @property
     def problem(self) -> str:
-        """Empty while the origin is connected."""
-        return self.error.description or ("" if 0 <= self.active < SILENT_NS else "no heartbeat from the origin")
+        """The error description, or an empty string while the origin is connected."""
+        return self.error.description or (
+            "" if 0 <= self.active < HEARTBEAT_TIMEOUT_NS else "no heartbeat from the origin"
+        )
 
 
 class _Stream(msgspec.Struct, frozen=True):
@@ -39,8 +41,11 @@ class _Stream(msgspec.Struct, frozen=True):
     mirror: Source | None = None
 
 
-def sources_of(stream_detail: Mapping[str, object]) -> list[Source]:
-    """One entry per origin: of several filters on one stream, the one that is worst off."""
+def parse_sources(stream_detail: Mapping[str, object]) -> list[Source]:
+    """Return one entry per origin stream.
+
+    If an origin is sourced with several filters, return the least healthy entry.
+    """
     stream = msgspec.convert(stream_detail, _Stream)
-    ranked = sorted(filter(None, [stream.mirror, *stream.sources]), key=lambda each: (each.problem, each.lag))
+    ranked = sorted(filter(None, [stream.mirror, *stream.sources]), key=lambda source: (source.problem, source.lag))
     return list({(source.name, source.external): source for source in ranked}.values())

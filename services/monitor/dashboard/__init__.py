@@ -1,1 +1,1 @@
-"""The dashboard at `/ui`: one page without anything from elsewhere, and the figures that it shows."""
+"""The `/ui` dashboard: a self-contained page and the statistics it displays."""

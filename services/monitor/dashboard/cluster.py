@@ -1,4 +1,4 @@
-"""The dashboard's figures about missing nodes, replicas, disks and role processes."""
+"""Dashboard statistics for missing nodes, replicas, disks and role processes."""
 
 from __future__ import annotations
 
@@ -7,22 +7,22 @@ from typing import Final
 
 import msgspec
 
-from services.monitor.cluster.quorum import quorums
-from services.shared.member.reports import Disk, JetStreamReport, RouterReport
+from services.monitor.cluster.quorum import compute_quorums
+from services.shared.system.reports import Disk, JetStreamReport, RouterReport
 
 GROUPS_MAX: Final = 200
 
 
-class NodeFigures(msgspec.Struct, frozen=True):
-    """`memory` is resident bytes by role."""
+class NodeStats(msgspec.Struct, frozen=True):
+    """Resource usage of one node. `memory` maps each role to its resident bytes."""
 
     name: str
     memory: dict[str, int]
     disk: Disk | None
 
 
-class GroupFigures(msgspec.Struct, frozen=True, kw_only=True):
-    """One Raft group."""
+class GroupStats(msgspec.Struct, frozen=True, kw_only=True):
+    """The health of one Raft group."""
 
     account: str
     stream: str
@@ -34,33 +34,40 @@ class GroupFigures(msgspec.Struct, frozen=True, kw_only=True):
     problems: list[str]
 
 
-class ClusterFigures(msgspec.Struct, frozen=True):
-    """`missing` are expected servers that are absent. `groups` has those in trouble first."""
+class ClusterStats(msgspec.Struct, frozen=True):
+    """Cluster health. `missing` lists expected servers that are absent; `groups` lists unhealthy groups first."""
 
     missing: list[str]
-    nodes: list[NodeFigures]
-    groups: list[GroupFigures]
+    nodes: list[NodeStats]
+    groups: list[GroupStats]
 
 
-def cluster_figures(
-    routers: Mapping[str, RouterReport], reports: Sequence[JetStreamReport], *, own: str, listed: Mapping[str, bool]
-) -> ClusterFigures:
-    """Expected are the members of the meta group, or without one the configured routes.
+def build_cluster_stats(
+    routers: Mapping[str, RouterReport],
+    reports: Sequence[JetStreamReport],
+    *,
+    local_name: str,
+    listed: Mapping[str, bool],
+) -> ClusterStats:
+    """Summarize cluster health.
 
-    `listed` has the servers that already have a row, and whether they answer.
+    The expected servers are the meta group's members or, without a meta group, the configured routes.
+
+    `listed` maps each server that already has a row to whether it responded.
     """
     groups = sorted(
-        quorums(reports), key=lambda each: (each.has_quorum, not each.is_degraded, each.account, each.stream)
+        compute_quorums(reports),
+        key=lambda entry: (entry.has_quorum, not entry.is_degraded, entry.account, entry.stream),
     )
     missing = [
-        each.server for group in groups if not group.stream for each in group.replicas if each.server not in listed
+        entry.server for group in groups if not group.stream for entry in group.replicas if entry.server not in listed
     ]
-    if own in routers and not any(len(group.replicas) > 1 for group in groups):
+    if local_name in routers and not any(len(group.replicas) > 1 for group in groups):
         # A server that has just died still has a row under its name.
-        missing = routers[own].unreachable_routes if all(listed.values()) else []
+        missing = routers[local_name].unreachable_routes if all(listed.values()) else []
     jetstream = {report.name: report for report in reports}
     rows = [
-        GroupFigures(
+        GroupStats(
             account=group.account,
             stream=group.stream,
             leader=group.leader,
@@ -72,11 +79,13 @@ def cluster_figures(
         )
         for group in groups[:GROUPS_MAX]
     ]
-    return ClusterFigures(missing, [_node(name, router, jetstream.get(name)) for name, router in routers.items()], rows)
+    return ClusterStats(
+        missing, [_build_node_stats(name, router, jetstream.get(name)) for name, router in routers.items()], rows
+    )
 
 
-def _node(name: str, router: RouterReport, jetstream: JetStreamReport | None) -> NodeFigures:
+def _build_node_stats(name: str, router: RouterReport, jetstream: JetStreamReport | None) -> NodeStats:
     processes = [*router.processes, *([jetstream.process] if jetstream and jetstream.process else [])]
-    return NodeFigures(
-        name, {each.role: each.resident_bytes for each in processes}, jetstream.disk if jetstream else None
+    return NodeStats(
+        name, {process.role: process.resident_bytes for process in processes}, jetstream.disk if jetstream else None
     )

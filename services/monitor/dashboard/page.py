@@ -1,4 +1,4 @@
-"""The page: its three parts put together, and the header that lets a browser run nothing else."""
+"""Assemble the dashboard page from its HTML, CSS and JavaScript."""
 
 from __future__ import annotations
 
@@ -6,18 +6,18 @@ from base64 import b64encode
 from hashlib import sha256
 from pathlib import Path
 
-from services.monitor.answers import Answer
+from services.monitor.web.responses import HttpResponse
 
 _HERE = Path(__file__).parent
 
 
-def dashboard_page() -> Answer:
-    """The whole page. Only its own script and style are allowed, by their hashes."""
+def render_dashboard() -> HttpResponse:
+    """Return the page with a Content-Security-Policy that allows only its own script and style, by hash."""
     style, script = (_HERE / name for name in ("style.css", "script.js"))
     parts = {"/*style*/": style.read_text(encoding="utf-8"), "/*script*/": script.read_text(encoding="utf-8")}
     text = (_HERE / "page.html").read_text(encoding="utf-8")
-    for mark, part in parts.items():
-        text = text.replace(mark, part)
+    for placeholder, part in parts.items():
+        text = text.replace(placeholder, part)
     allowed_style, allowed_script = (
         f"'sha256-{b64encode(sha256(part.encode()).digest()).decode()}'" for part in parts.values()
     )
@@ -26,4 +26,4 @@ def dashboard_page() -> Answer:
         "Content-Security-Policy": f"{policy}; frame-ancestors 'none'; base-uri 'none'",
         "Cache-Control": "no-cache",
     }
-    return Answer(200, text.encode(), "text/html; charset=utf-8", headers)
+    return HttpResponse(200, text.encode(), "text/html; charset=utf-8", headers)

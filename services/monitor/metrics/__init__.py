@@ -1,6 +1,6 @@
-"""The page /metrics: what the views say, as text for Prometheus.
+"""The Prometheus `/metrics` endpoint.
 
-`page` asks for the views, `native` and `exporter` turn them into metrics under either set of names, with `streams` and
-`exporter_streams` for what is about JetStream; `exposition` writes them. All but `page` are loaded when somebody asks for
-metrics first, together with the library that knows the formats.
+`endpoint` fetches the monitoring responses ("views"). `native` and `streams` convert them to natsfleet's metrics,
+`exporter` and `exporter_streams` to those of prometheus-nats-exporter, and `exposition` encodes the result. Everything
+except `endpoint`, including prometheus_client, is imported on the first scrape.
 """

@@ -1,4 +1,4 @@
-"""Metrics of replication, the disk, missing servers and expiring credentials. Each node reports its own view."""
+"""Metrics for replication, disk usage, missing servers and expiring credentials, as seen by the local node."""
 
 from __future__ import annotations
 
@@ -6,43 +6,48 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics_core import HistogramMetricFamily, Metric
 
-from services.monitor.metrics.exposition import ALONE, ROWS_MAX, metric
-from services.shared.member.reports import Disk, Group, JetStreamReport, RouterReport
+from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, build_metric
+from services.shared.system.reports import Disk, Group, JetStreamReport, RouterReport
 
 
-def router_metrics(report: RouterReport) -> Iterator[Metric]:
-    """From `NODEZ`."""
-    for name, text, value in (
+def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
+    """Yield the metrics derived from a `NODEZ` report."""
+    for name, help_text, value in (
         ("routes_unreachable", "Configured routes without a connection.", len(report.unreachable_routes)),
-        ("leafnode_remotes", "Configured connections to hubs.", report.leaf_remotes),
-        ("leafnode_remotes_connected", "Established connections to hubs.", report.leaf_remotes_connected),
+        ("leafnode_remotes", "Configured leafnode remotes.", report.leaf_remotes),
+        ("leafnode_remotes_connected", "Connected leafnode remotes.", report.leaf_remotes_connected),
     ):
-        yield metric("gauge", f"natsfleet_{name}", text, [(ALONE, value)])
-    soonest = sorted(report.expiries, key=lambda each: each.time_s)[:ROWS_MAX]
-    rows = [({"kind": each.kind, "name": each.name}, each.time_s) for each in soonest]
-    yield metric("gauge", "natsfleet_expiry_time_seconds", "When a certificate or JWT expires.", rows)
+        yield build_metric("gauge", f"natsfleet_{name}", help_text, [(NO_LABELS, value)])
+    soonest = sorted(report.expiries, key=lambda expiry: expiry.time_s)[:ROWS_MAX]
+    rows = [({"kind": expiry.kind, "name": expiry.name}, expiry.time_s) for expiry in soonest]
+    yield build_metric(
+        "gauge", "natsfleet_expiry_time_seconds", "Unix time at which a certificate or JWT expires.", rows
+    )
 
 
-def replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
-    """From `GROUPZ`."""
-    yield from _disk(report.disk)
-    for name, text, value in (
-        ("storage_failing", "1 while the disk is full or refuses writes.", bool(report.storage_error)),
-        ("store_format", "The finalized stored format.", report.store_format),
+def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
+    """Yield the metrics derived from a `GROUPZ` report."""
+    yield from _collect_disk(report.disk)
+    for name, help_text, value in (
+        ("storage_failing", "1 if the disk is full or writes are failing.", bool(report.storage_error)),
+        ("store_format", "Finalized store format version.", report.store_format),
     ):
-        yield metric("gauge", f"natsfleet_jetstream_{name}", text, [(ALONE, value)])
-    elections = [(ALONE, report.elections)]
-    yield metric("counter", "natsfleet_jetstream_elections_total", "Elections that this node has won.", elections)
+        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
+    elections = [(NO_LABELS, report.elections)]
+    yield build_metric("counter", "natsfleet_jetstream_elections_total", "Raft elections won by this node.", elections)
     for meta in report.groups[:1]:
         nodes = [({"node": name}, name in report.reachable) for name in meta.peers]
-        yield metric("gauge", "natsfleet_jetstream_node_up", "1 while a member's heartbeats arrive.", nodes)
-        quorum = [(ALONE, _has_quorum(meta, report))]
-        yield metric("gauge", "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", quorum)
-    yield from _streams(report)
+        yield build_metric("gauge", "natsfleet_jetstream_node_up", "1 if heartbeats from the node are arriving.", nodes)
+        quorum = [(NO_LABELS, _has_quorum(meta, report))]
+        yield build_metric("gauge", "natsfleet_jetstream_meta_quorum", "1 while the meta group has a quorum.", quorum)
+    yield from _collect_streams(report)
 
 
 def _has_quorum(group: Group, report: JetStreamReport) -> bool:
-    """A node without a replica goes by heartbeats, so a stream whose nodes are all down is still reported."""
+    """Return whether the group has a quorum.
+
+    A node with no replica relies on heartbeats, so it can report a stream whose nodes are all down.
+    """
     replica = group.replica
     voters = replica.voters if replica is not None and replica.voters else group.peers
     return 2 * sum(name in report.reachable for name in voters) > len(voters) and (
@@ -50,14 +55,14 @@ def _has_quorum(group: Group, report: JetStreamReport) -> bool:
     )
 
 
-def _streams(report: JetStreamReport) -> Iterator[Metric]:
+def _collect_streams(report: JetStreamReport) -> Iterator[Metric]:
     def labels(group: Group) -> dict[str, str]:
         return {"account": group.account, "stream": group.stream}
 
-    # Above the row limit, the streams in trouble are the ones that stay.
+    # Sort unhealthy streams first, so that the row limit does not drop them.
     streams = report.groups[1:]
     quorum = sorted(((labels(group), _has_quorum(group, report)) for group in streams), key=lambda row: row[1])
-    yield metric("gauge", "natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum[:ROWS_MAX])
+    yield build_metric("gauge", "natsfleet_stream_quorum", "1 while a stream has a quorum.", quorum[:ROWS_MAX])
     missing, lags = [], []
     for group in streams:
         if group.replica is not None and group.replica.leader == report.name:
@@ -65,20 +70,22 @@ def _streams(report: JetStreamReport) -> Iterator[Metric]:
             current = 1 + sum(follower.is_current for follower in followers.values())
             missing.append((labels(group), max(group.configured_replicas - current, 0)))
             lags += [(labels(group) | {"replica": name}, follower.lag) for name, follower in followers.items()]
-    for name, text, rows in (
+    for name, help_text, rows in (
         ("replicas_missing", "Configured replicas that are not current.", missing),
-        ("replica_lag_entries", "Raft entries that a follower is behind.", lags),
+        ("replica_lag_entries", "Follower lag in Raft entries.", lags),
     ):
-        yield metric("gauge", f"natsfleet_stream_{name}", text, sorted(rows, key=lambda row: -row[1])[:ROWS_MAX])
+        yield build_metric(
+            "gauge", f"natsfleet_stream_{name}", help_text, sorted(rows, key=lambda row: -row[1])[:ROWS_MAX]
+        )
 
 
-def _disk(disk: Disk) -> Iterator[Metric]:
-    for name, text, value in (
+def _collect_disk(disk: Disk) -> Iterator[Metric]:
+    for name, help_text, value in (
         ("disk_bytes", "Size of the store's file system.", disk.total_bytes),
         ("disk_free_bytes", "Free space on the store's file system.", disk.free_bytes),
         ("wal_bytes", "Size of the WAL's open and spare segments.", disk.wal_bytes),
     ):
-        yield metric("gauge", f"natsfleet_jetstream_{name}", text, [(ALONE, value)])
+        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
     fsync = disk.fsync
     buckets = [*zip(map(str, fsync.bounds_s), fsync.buckets, strict=True), ("+Inf", fsync.count)]
     yield HistogramMetricFamily("natsfleet_jetstream_fsync_seconds", "Latency of WAL fsyncs.", buckets, fsync.sum_s)

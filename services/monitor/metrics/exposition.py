@@ -1,4 +1,4 @@
-"""Metrics as text: OpenMetrics, or the older format of Prometheus. Pure."""
+"""Encode metrics in the OpenMetrics or the classic Prometheus text format."""
 
 from __future__ import annotations
 
@@ -11,18 +11,17 @@ from prometheus_client.openmetrics import exposition as openmetrics
 from prometheus_client.registry import Collector
 
 Row = tuple[Mapping[str, str], float]
-"""Labels and a value."""
+"""One sample: its labels and value."""
 
-ALONE: Final[Mapping[str, str]] = {}
-"""The labels of a metric that has one value."""
+NO_LABELS: Final[Mapping[str, str]] = {}
 ROWS_MAX: Final = 256
-"""How many accounts, streams, consumers, and connections of each kind are told of."""
+"""Cardinality limit: the maximum number of accounts, streams, consumers or connections of each kind to report."""
 
 _write_openmetrics: Final[Callable[[Collector], bytes]] = openmetrics.generate_latest
 
 
-class _Given(Collector):
-    """What the library writes: these metrics, and none of its own."""
+class _StaticCollector(Collector):
+    """A collector that yields only the given metrics, without prometheus_client's defaults."""
 
     def __init__(self, metrics: Iterable[Metric]) -> None:
         self._metrics = metrics
@@ -31,17 +30,17 @@ class _Given(Collector):
         yield from self._metrics
 
 
-def metric(kind: Literal["counter", "gauge"], name: str, text: str, rows: Iterable[Row]) -> Metric:
-    """One metric with its values; the name of a counter ends in `_total`."""
-    made = Metric(name.removesuffix("_total") if kind == "counter" else name, text, kind)
+def build_metric(kind: Literal["counter", "gauge"], name: str, help_text: str, rows: Iterable[Row]) -> Metric:
+    """Build a metric family from its samples. A counter's name must end in `_total`."""
+    family = Metric(name.removesuffix("_total") if kind == "counter" else name, help_text, kind)
     for labels, value in rows:
-        made.add_sample(name, dict(labels), value)
-    return made
+        family.add_sample(name, dict(labels), value)
+    return family
 
 
-def written(metrics: Iterable[Metric], *, in_openmetrics: bool) -> tuple[bytes, str]:
-    """The text and its content type; metrics without values are left out."""
-    given = _Given([each for each in metrics if each.samples])
-    if in_openmetrics:
-        return _write_openmetrics(given), openmetrics.CONTENT_TYPE_LATEST
-    return plain.generate_latest(given), plain.CONTENT_TYPE_PLAIN_0_0_4
+def encode_metrics(metrics: Iterable[Metric], *, use_openmetrics: bool) -> tuple[bytes, str]:
+    """Return the encoded metrics and their content type. Metrics without samples are omitted."""
+    collector = _StaticCollector([family for family in metrics if family.samples])
+    if use_openmetrics:
+        return _write_openmetrics(collector), openmetrics.CONTENT_TYPE_LATEST
+    return plain.generate_latest(collector), plain.CONTENT_TYPE_PLAIN_0_0_4

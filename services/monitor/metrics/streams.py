@@ -1,7 +1,7 @@
-"""The metrics of streams and their consumers under their own names (`docs/metrics.md`). Pure.
+"""The `natsfleet_*` metrics for streams and consumers.
 
-A stream is told of by the node that leads it, so that none counts twice. Consumers that last have rows of their own; those
-that come and go are one row of their stream, without counters, since a sum of these would fall when one of them ends.
+Only a stream's leader reports it, so nothing is counted twice. Each durable consumer has its own series. Ephemeral
+consumers are summed per stream and have no counters, because the sum would decrease when one is deleted.
 """
 
 from __future__ import annotations
@@ -12,147 +12,159 @@ from typing import Any, Final
 
 from prometheus_client.metrics_core import Metric
 
-from services.monitor.cluster.sources import sources_of
-from services.monitor.metrics.exposition import ALONE, ROWS_MAX, metric
+from services.monitor.cluster.sources import parse_sources
+from services.monitor.metrics.exposition import NO_LABELS, ROWS_MAX, build_metric
 
 View = Mapping[str, Any]
-Labelled = tuple[dict[str, str], View]
-"""A row: its labels, and where its values are."""
+LabelledView = tuple[dict[str, str], View]
+"""A label set and the JSON object that holds its values."""
 
-PASSING: Final = ""
-"""The label `consumer` of those that come and go."""
+EPHEMERAL_LABEL: Final = ""
+"""The `consumer` label for the sum of a stream's ephemeral consumers."""
 UNLIMITED: Final = 1 << 63
-"""What is reserved for an account beyond this is no limit."""
+"""An account reservation of at least this size means unlimited."""
 
-_OF_NODE: Final = (
-    ("streams", "Streams that are kept here.", "streams"),
-    ("consumers", "Their consumers.", "consumers"),
-    ("memory_bytes", "Memory that streams take.", "memory"),
-    ("storage_bytes", "Disk space that streams take.", "storage"),
+_NODE_METRICS: Final = (
+    ("streams", "Streams on this node.", "streams"),
+    ("consumers", "Consumers on this node.", "consumers"),
+    ("memory_bytes", "Memory used by streams.", "memory"),
+    ("storage_bytes", "Disk space used by streams.", "storage"),
 )
-_INCIDENTS: Final = (
+_INCIDENT_METRICS: Final = (
     ("quarantined_replicas", "Replicas in the quarantine directory.", "quarantined"),
     ("groups_without_quorum", "Raft groups on this node that have no quorum.", "groups_without_quorum"),
 )
-_OF_STREAM: Final = (
+_STREAM_METRICS: Final = (
     ("messages", "Messages in a stream.", "messages"),
-    ("bytes", "Their bytes.", "bytes"),
-    ("first_sequence", "Number of the first message.", "first_seq"),
-    ("last_sequence", "Number of the last message that was stored.", "last_seq"),
-    ("subjects", "Subjects that a stream has messages of.", "num_subjects"),
+    ("bytes", "Bytes stored in a stream.", "bytes"),
+    ("first_sequence", "Sequence of the first message in a stream.", "first_seq"),
+    ("last_sequence", "Sequence of the last message stored in a stream.", "last_seq"),
+    ("subjects", "Distinct subjects in a stream.", "num_subjects"),
     ("consumers", "Consumers of a stream.", "consumer_count"),
 )
-_OF_CONSUMER: Final = (
-    ("pending_messages", "Messages that a consumer has yet to send.", "num_pending"),
-    ("unacknowledged_messages", "Messages that were sent and wait for an acknowledgement.", "num_ack_pending"),
-    ("redelivered_messages", "Those of them that were sent more than once.", "num_redelivered"),
-    ("waiting_requests", "Requests for messages that wait for some.", "num_waiting"),
+_CONSUMER_METRICS: Final = (
+    ("pending_messages", "Messages that a consumer has not delivered yet.", "num_pending"),
+    ("unacknowledged_messages", "Delivered messages awaiting acknowledgement.", "num_ack_pending"),
+    ("redelivered_messages", "Unacknowledged messages that have been redelivered.", "num_redelivered"),
+    ("waiting_requests", "Pull requests waiting for messages.", "num_waiting"),
 )
 
 
-def stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
-    """All of them; none where JetStream is off, or the role that keeps streams does not answer."""
+def collect_stream_metrics(views: Mapping[str, View]) -> Iterator[Metric]:
+    """Yield all JetStream metrics, or none if JetStream is disabled or not responding."""
     jsz = views["jsz"]
     if not jsz or jsz.get("disabled"):
         return
-    for name, text, of in _OF_NODE:
-        yield metric("gauge", f"natsfleet_jetstream_{name}", text, [(ALONE, jsz[of])])
-    for name, text, of in (
-        ("memory", "Memory that streams may take.", "max_memory"),
-        ("storage", "Disk space that streams may take.", "max_storage"),
+    for name, help_text, key in _NODE_METRICS:
+        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, jsz[key])])
+    for name, help_text, key in (
+        ("memory", "Memory limit for streams.", "max_memory"),
+        ("storage", "Disk space limit for streams.", "max_storage"),
     ):
-        yield metric("gauge", f"natsfleet_jetstream_{name}_max_bytes", text, [(ALONE, jsz["config"][of])])
-    for name, text, of in (
-        ("requests", "Requests about streams and consumers.", "total"),
-        ("request_errors", "Those of them that were refused.", "errors"),
+        yield build_metric(
+            "gauge", f"natsfleet_jetstream_{name}_max_bytes", help_text, [(NO_LABELS, jsz["config"][key])]
+        )
+    for name, help_text, key in (
+        ("requests", "JetStream API requests.", "total"),
+        ("request_errors", "JetStream API requests that returned an error.", "errors"),
     ):
-        yield metric("counter", f"natsfleet_jetstream_{name}_total", text, [(ALONE, jsz["api"][of])])
+        yield build_metric("counter", f"natsfleet_jetstream_{name}_total", help_text, [(NO_LABELS, jsz["api"][key])])
     incidents = jsz.get("incidents", {})
-    for name, text, of in _INCIDENTS:
-        yield metric("gauge", f"natsfleet_jetstream_{name}", text, [(ALONE, incidents.get(of, 0))])
-    recoveries = [(ALONE, incidents.get("recoveries", 0))]
-    yield metric("counter", "natsfleet_jetstream_recoveries_total", "Groups recovered after a lost quorum.", recoveries)
-    yield from _accounts(jsz.get("account_details", ()))
-    streams = led_streams(views)
-    yield from _streams(streams[:ROWS_MAX])
-    yield from _consumers(streams)
+    for name, help_text, key in _INCIDENT_METRICS:
+        yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, incidents.get(key, 0))])
+    recoveries = [(NO_LABELS, incidents.get("recoveries", 0))]
+    yield build_metric(
+        "counter", "natsfleet_jetstream_recoveries_total", "Groups recovered after a lost quorum.", recoveries
+    )
+    yield from _collect_accounts(jsz.get("account_details", ()))
+    streams = list_leader_streams(views)
+    yield from _collect_streams(streams[:ROWS_MAX])
+    yield from _collect_consumers(streams)
 
 
-def left_out(views: Mapping[str, View]) -> dict[str, int]:
-    """How many streams and consumers have no rows, by kind."""
-    streams = led_streams(views)
-    lasting = sum(len(_lasting(stream)) for _, stream in streams)
-    return {"stream": max(0, len(streams) - ROWS_MAX), "consumer": max(0, lasting - ROWS_MAX)}
+def count_omitted(views: Mapping[str, View]) -> dict[str, int]:
+    """Return the number of streams and of consumers dropped by the cardinality limit."""
+    streams = list_leader_streams(views)
+    durables = sum(len(_list_durables(stream)) for _, stream in streams)
+    return {"stream": max(0, len(streams) - ROWS_MAX), "consumer": max(0, durables - ROWS_MAX)}
 
 
-def led_streams(views: Mapping[str, View]) -> list[Labelled]:
-    """The streams that this node leads, the oldest first."""
+def list_leader_streams(views: Mapping[str, View]) -> list[LabelledView]:
+    """Return the streams that this node leads, oldest first."""
     leader = views["varz"]["server_name"]
-    found = [
+    streams = [
         ({"account": account["name"], "stream": stream["name"]}, stream)
         for account in views["jsz"].get("account_details", ())
         for stream in account.get("stream_detail", ())
         if stream.get("cluster", {}).get("leader", leader) == leader
     ]
-    return sorted(found, key=lambda row: str(row[1]["created"]))
+    return sorted(streams, key=lambda row: str(row[1]["created"]))
 
 
-def _accounts(accounts: Sequence[View]) -> Iterator[Metric]:
+def _collect_accounts(accounts: Sequence[View]) -> Iterator[Metric]:
     rows = [({"account": account["name"]}, account) for account in accounts[:ROWS_MAX]]
-    for name, text in (
-        ("memory", "Memory that the streams of an account take."),
-        ("storage", "Disk space that the streams of an account take."),
+    for name, help_text in (
+        ("memory", "Memory used by an account's streams."),
+        ("storage", "Disk space used by an account's streams."),
     ):
-        taken = [(labels, account[name]) for labels, account in rows]
-        yield metric("gauge", f"natsfleet_account_{name}_bytes", text, taken)
+        used = [(labels, account[name]) for labels, account in rows]
+        yield build_metric("gauge", f"natsfleet_account_{name}_bytes", help_text, used)
         limits = [(labels, account[f"reserved_{name}"]) for labels, account in rows]
         limited = [(labels, limit) for labels, limit in limits if limit < UNLIMITED]
-        yield metric("gauge", f"natsfleet_account_{name}_max_bytes", "What they may take, if that is limited.", limited)
+        yield build_metric(
+            "gauge", f"natsfleet_account_{name}_max_bytes", "Limit for an account's streams, if one is set.", limited
+        )
 
 
-def _streams(streams: Sequence[Labelled]) -> Iterator[Metric]:
-    for name, text, of in _OF_STREAM:
-        rows = [(labels, stream["state"].get(of, 0)) for labels, stream in streams]
-        yield metric("gauge", f"natsfleet_stream_{name}", text, rows)
+def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
+    for name, help_text, key in _STREAM_METRICS:
+        rows = [(labels, stream["state"].get(key, 0)) for labels, stream in streams]
+        yield build_metric("gauge", f"natsfleet_stream_{name}", help_text, rows)
     sources = [
         ({**labels, "origin": source.name, **({"api": source.external.api} if source.external.api else {})}, source)
         for labels, stream in streams
-        for source in sources_of(stream)
+        for source in parse_sources(stream)
     ]
     connected = [(labels, not source.problem) for labels, source in sources]
-    yield metric("gauge", "natsfleet_stream_source_up", "1 while a mirror or source hears its origin.", connected)
-    behind = [(labels, source.lag) for labels, source in sources]
-    yield metric("gauge", "natsfleet_stream_lag_messages", "Messages that a copy is behind its origin.", behind)
+    yield build_metric(
+        "gauge", "natsfleet_stream_source_up", "1 if a mirror or source is connected to its origin.", connected
+    )
+    lags = [(labels, source.lag) for labels, source in sources]
+    yield build_metric("gauge", "natsfleet_stream_lag_messages", "Lag of a mirror or source, in messages.", lags)
 
 
-def _consumers(streams: Sequence[Labelled]) -> Iterator[Metric]:
-    lasting = [
+def _collect_consumers(streams: Sequence[LabelledView]) -> Iterator[Metric]:
+    durables = [
         ({**labels, "consumer": consumer["name"]}, consumer)
         for labels, stream in streams
-        for consumer in _lasting(stream)
+        for consumer in _list_durables(stream)
     ]
-    lasting = sorted(lasting, key=lambda row: str(row[1]["created"]))[:ROWS_MAX]
-    passing = [
-        ({**labels, "consumer": PASSING}, sums)
+    durables = sorted(durables, key=lambda row: str(row[1]["created"]))[:ROWS_MAX]
+    ephemerals = [
+        ({**labels, "consumer": EPHEMERAL_LABEL}, sums)
         for labels, stream in streams[:ROWS_MAX]
-        if (sums := _passing(stream)) is not None
+        if (sums := _sum_ephemerals(stream)) is not None
     ]
-    for name, text, of in _OF_CONSUMER:
-        rows = [(labels, consumer[of]) for labels, consumer in lasting + passing]
-        yield metric("gauge", f"natsfleet_consumer_{name}", text, rows)
-    floors = [(labels, consumer["ack_floor"]["stream_seq"]) for labels, consumer in lasting]
-    yield metric("gauge", "natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors)
-    paused = [(labels, consumer.get("paused", False)) for labels, consumer in lasting]
-    yield metric("gauge", "natsfleet_consumer_paused", "1 while a consumer is paused.", paused)
-    sent = [(labels, consumer["delivered"]["consumer_seq"]) for labels, consumer in lasting]
-    yield metric("counter", "natsfleet_consumer_deliveries_total", "Messages that a consumer has sent.", sent)
+    for name, help_text, key in _CONSUMER_METRICS:
+        rows = [(labels, consumer[key]) for labels, consumer in durables + ephemerals]
+        yield build_metric("gauge", f"natsfleet_consumer_{name}", help_text, rows)
+    floors = [(labels, consumer["ack_floor"]["stream_seq"]) for labels, consumer in durables]
+    yield build_metric(
+        "gauge", "natsfleet_consumer_ack_floor_sequence", "Stream sequence of a consumer's ack floor.", floors
+    )
+    paused = [(labels, consumer.get("paused", False)) for labels, consumer in durables]
+    yield build_metric("gauge", "natsfleet_consumer_paused", "1 while a consumer is paused.", paused)
+    sent = [(labels, consumer["delivered"]["consumer_seq"]) for labels, consumer in durables]
+    yield build_metric("counter", "natsfleet_consumer_deliveries_total", "Messages delivered by a consumer.", sent)
 
 
-def _lasting(stream: View) -> list[View]:
+def _list_durables(stream: View) -> list[View]:
     return [consumer for consumer in stream.get("consumer_detail", ()) if consumer["config"].get("durable_name")]
 
 
-def _passing(stream: View) -> View | None:
-    """The sums over consumers that come and go; None where there are none."""
-    found = [consumer for consumer in stream.get("consumer_detail", ()) if not consumer["config"].get("durable_name")]
-    return {of: sum(map(itemgetter(of), found)) for _, _, of in _OF_CONSUMER} if found else None
+def _sum_ephemerals(stream: View) -> View | None:
+    """Return the totals over the stream's ephemeral consumers, or None if it has none."""
+    consumers = [
+        consumer for consumer in stream.get("consumer_detail", ()) if not consumer["config"].get("durable_name")
+    ]
+    return {key: sum(map(itemgetter(key), consumers)) for _, _, key in _CONSUMER_METRICS} if consumers else None

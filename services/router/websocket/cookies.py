@@ -1,7 +1,7 @@
-"""Credentials that a browser keeps in cookies (reference: security 2, wire protocol 5.1).
+"""Extract credentials from the cookies of a WebSocket upgrade request.
 
-The names come from the options; what is found fills CONNECT members that the client left empty. Values are taken as
-they are, without percent-decoding, and a damaged pair is passed over.
+Configured cookies fill CONNECT fields that the client left empty. Values are not percent-decoded, and malformed pairs
+are skipped.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _FORBIDDEN_IN_VALUES: Final = '";\\'
 
 
 class CookieCredentials(Struct, frozen=True, kw_only=True):
-    """What the configured cookies held; empty where a cookie is not configured or did not come."""
+    """Cookie values. A field is empty if its cookie is not configured or not present."""
 
     jwt: str = ""
     user: str = ""
@@ -36,19 +36,19 @@ class CookieCredentials(Struct, frozen=True, kw_only=True):
 NO_CREDENTIALS: Final = CookieCredentials()
 
 
-def cookie_credentials(options: WebsocketOptions, cookie_fields: Iterable[str]) -> CookieCredentials:
-    """Picks the configured cookies out of all Cookie header lines. Of two with one name the last counts."""
+def cookie_credentials(options: WebsocketOptions, cookie_headers: Iterable[str]) -> CookieCredentials:
+    """Extract the configured cookies from all Cookie headers. The last of any duplicates wins."""
     names = (options.jwt_cookie, options.user_cookie, options.pass_cookie, options.token_cookie)
     if not any(names):
         return NO_CREDENTIALS
-    jar = _jar(cookie_fields)
+    jar = _parse_cookies(cookie_headers)
     jwt, user, password, token = (jar.get(name, "") if name else "" for name in names)
     return CookieCredentials(jwt=jwt, user=user, password=password, token=token)
 
 
-def _jar(cookie_fields: Iterable[str]) -> dict[str, str]:
+def _parse_cookies(cookie_headers: Iterable[str]) -> dict[str, str]:
     jar: dict[str, str] = {}
-    for line in cookie_fields:
+    for line in cookie_headers:
         for pair in line.split(";"):
             name, _, value = pair.strip().partition("=")
             name = name.strip()

@@ -1,8 +1,8 @@
-"""Who may embed a page that connects here: the check of the Origin header (reference: wire protocol 5.1).
+"""Origin header validation for WebSocket upgrades.
 
-Browsers send Origin and pages cannot forge it; other clients need not send it, so its absence passes. Two rules exist,
-`same_origin` and `allowed_origins`; where both are configured, both must hold. Origins are compared as scheme, host in
-lower case, and port, with 80 and 443 filled in.
+Browsers always send Origin and scripts cannot forge it. Other clients may omit it, so a missing header passes. If both
+`same_origin` and `allowed_origins` are set, both must match. Origins are compared by scheme, lowercase host and port
+(default 80 or 443).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 class Origin(Struct, frozen=True, kw_only=True):
-    """Scheme, host and port; only `http` and `https` have a meaning here."""
+    """An `http` or `https` origin."""
 
     scheme: str
     host: str
@@ -24,36 +24,36 @@ class Origin(Struct, frozen=True, kw_only=True):
 
 
 def parse_origin(text: str) -> Origin:
-    """The origin that a URL belongs to. Raises ValueError with the cause when it is none of http or https."""
+    """Parse a URL's origin. Raise ValueError unless it is a valid http or https URL."""
     url = _split(text)
     if url.scheme not in DEFAULT_PORTS:
-        raise ValueError(f"{text!r} is no absolute URL with scheme http or https")
+        raise ValueError(f"{text!r} is not an absolute URL with scheme http or https")
     if not url.hostname:
         raise ValueError(f"{text!r} has no host")
     return Origin(scheme=url.scheme, host=url.hostname, port=_port(url, scheme=url.scheme))
 
 
-def own_origin(*, host_field: str, tls: bool) -> Origin:
-    """The origin of pages served under the name by which the client reached us. Raises ValueError for a bad name."""
+def server_origin(*, host_header: str, tls: bool) -> Origin:
+    """Return this server's origin according to the Host header. Raise ValueError if the header is invalid."""
     scheme = "https" if tls else "http"
-    return parse_origin(f"{scheme}://{host_field}")
+    return parse_origin(f"{scheme}://{host_header}")
 
 
 class OriginPolicy(Struct, frozen=True, kw_only=True):
-    """The rules in force on one listener. `allowed` of None means that any origin is fine."""
+    """A listener's origin policy. If `allowed` is None, there is no allow list."""
 
     same: bool
     allowed: frozenset[Origin] | None
 
-    def objection(self, origin_field: str, *, host_field: str, tls: bool) -> str | None:
-        """Why a request with these fields is refused, or None. Never raises."""
-        if not origin_field or (not self.same and self.allowed is None):
+    def check(self, origin_header: str, *, host_header: str, tls: bool) -> str | None:
+        """Return the reason for rejecting a request, or None if it is allowed. Never raises."""
+        if not origin_header or (not self.same and self.allowed is None):
             return None
         try:
-            origin = parse_origin(origin_field)
+            origin = parse_origin(origin_header)
         except ValueError as error:
             return str(error)
-        if self.same and not _is_own(origin, host_field=host_field, tls=tls):
+        if self.same and not _is_same_origin(origin, host_header=host_header, tls=tls):
             return "not same origin"
         if self.allowed is not None and origin not in self.allowed:
             return "not in the allowed list"
@@ -61,26 +61,26 @@ class OriginPolicy(Struct, frozen=True, kw_only=True):
 
 
 def origin_policy(*, same_origin: bool, allowed_origins: tuple[str, ...]) -> OriginPolicy:
-    """The policy that options ask for. Raises ValueError for an entry that is no origin."""
+    """Build the policy. Raise ValueError for an invalid entry in `allowed_origins`."""
     allowed = frozenset(parse_origin(text) for text in allowed_origins) if allowed_origins else None
     return OriginPolicy(same=same_origin, allowed=allowed)
 
 
-def _is_own(origin: Origin, *, host_field: str, tls: bool) -> bool:
+def _is_same_origin(origin: Origin, *, host_header: str, tls: bool) -> bool:
     try:
-        return origin == own_origin(host_field=host_field, tls=tls)
+        return origin == server_origin(host_header=host_header, tls=tls)
     except ValueError:
         return False
 
 
 def _split(text: str) -> SplitResult:
     if any(character <= " " or character >= "\x7f" for character in text):
-        raise ValueError(f"{text!r} has characters that no URL has")
+        raise ValueError(f"{text!r} contains invalid URL characters")
     return urlsplit(text)
 
 
 def _port(url: SplitResult, *, scheme: str) -> int:
-    """The port, 80 or 443 when none is given. A colon without a port behind it is refused, not read as the default."""
+    """Return the port, defaulting to 80 or 443. A trailing colon is an error."""
     try:
         port = url.port
     except ValueError as error:

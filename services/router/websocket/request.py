@@ -1,7 +1,7 @@
-"""One HTTP/1.x request head, read from bytes as they come (RFC 9112), with a bound on its size.
+"""Incremental, size-limited parser for an HTTP/1.x request head (RFC 9112).
 
-h11 does the reading; it is imported when the first reader is made, since most nodes have no WebSocket listener.
-Bodies are not read: an upgrade request has none, and bytes after the head are only noticed.
+h11 is imported on first use because most nodes have no WebSocket listener. Upgrade requests have no body, so trailing
+bytes are flagged but not read.
 """
 
 from __future__ import annotations
@@ -15,42 +15,42 @@ if TYPE_CHECKING:
     import h11
 
 REQUEST_BYTES_MAX: Final = 64 * 1024
-"""Longest request head. Browsers stay far below; nats-server allows 1 MiB, which is a lot to hold for a stranger."""
+"""Maximum request head size. Ample for browsers; nats-server's 1 MiB is too much to buffer before authentication."""
 REQUEST_LINE_BYTES_MAX: Final = 8 * 1024
-"""Longest request line that may come in pieces."""
+"""Maximum length of an incomplete request line."""
 
 _REQUEST_LINE: Final = re.compile(rb"[!-~]+ [!-~]+ HTTP/[0-9]\.[0-9]\r?")
 _CONTROL: Final = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 class RequestHead(Struct, frozen=True, kw_only=True):
-    """Request line and header fields. Field names are lower case; values are Latin-1 text without outer blanks."""
+    """A request line and headers. Names are lowercase; values are trimmed and decoded as Latin-1."""
 
     method: str
     target: str
     fields: tuple[tuple[str, str], ...]
     data_follows: bool
-    """Bytes after the head, or a body announced, came with it."""
+    """Whether the request declares a body or was followed by extra bytes."""
 
     def values(self, name: str) -> list[str]:
-        """All values of a field, in order."""
+        """Return all values of a header, in order."""
         return [value for field, value in self.fields if field == name]
 
     def first(self, name: str) -> str:
-        """The first value of a field; empty when it is absent."""
+        """Return a header's first value, or an empty string."""
         return next(iter(self.values(name)), "")
 
     def elements(self, name: str) -> list[str]:
-        """The elements of a field that is a comma-separated list, over all its lines."""
+        """Return the elements of a comma-separated header, across all of its lines."""
         return [element.strip() for value in self.values(name) for element in value.split(",")]
 
-    def lists(self, name: str, token: str) -> bool:
-        """Whether a list field has an element, in any case."""
+    def has_token(self, name: str, token: str) -> bool:
+        """Return whether a comma-separated header contains `token`, ignoring case."""
         return any(element.lower() == token for element in self.elements(name))
 
 
 class RequestError(Exception):
-    """What came is not an acceptable HTTP request. `status` is the answer to give."""
+    """The HTTP request is invalid. `status` is the response code to send."""
 
     def __init__(self, status: int, reason: str) -> None:
         super().__init__(reason)
@@ -58,7 +58,7 @@ class RequestError(Exception):
 
 
 class RequestReader:
-    """Collects bytes until they are one request head."""
+    """Buffers input until a request head is complete."""
 
     __slots__ = ("_connection", "_received_bytes", "_request_line")
 
@@ -70,7 +70,7 @@ class RequestReader:
         self._request_line: bytes | None = b""
 
     def receive(self, data: bytes) -> RequestHead | None:
-        """The request head once it is complete, else None. Raises RequestError for anything that cannot become one."""
+        """Return the request head, or None if it is incomplete. Raise RequestError if it is invalid."""
         import h11  # already loaded by the constructor
 
         self._received_bytes += len(data)
@@ -87,7 +87,7 @@ class RequestReader:
         except h11.RemoteProtocolError as error:
             raise RequestError(error.error_status_hint, str(error)) from error
         if not request.http_version.startswith(b"1."):
-            raise RequestError(505, f"HTTP version {request.http_version.decode('ascii')}, wanted 1.1")
+            raise RequestError(505, f"HTTP version {request.http_version.decode('ascii')}, expected 1.1")
         for name, value in request.headers:
             if _CONTROL.search(value):
                 raise RequestError(400, f"control character in field {name.decode('ascii')}")
@@ -100,7 +100,7 @@ class RequestReader:
         )
 
     def _check_request_line(self, data: bytes) -> None:
-        """Refuses another protocol at its first line, without waiting for an empty one that may never come."""
+        """Reject non-HTTP input at its first line, since a terminating blank line may never arrive."""
         if self._request_line is None:
             return
         self._request_line, end, _ = (self._request_line + data).partition(b"\n")

@@ -1,10 +1,8 @@
-"""The HTTP upgrade of one connection: request bytes in, one outcome out (reference: wire protocol 5.1).
+"""Sans-IO server side of the WebSocket upgrade.
 
-`UpgradeRules` holds what is the same for all connections of a listener; an `UpgradeMachine` serves one connection and
-ends with `Refused` or `Accepted`. Either way `response` is to be sent as it is; after a refusal the connection is to be
-closed. The rules are judged in nats-server's order, so that a request with several faults gets its answer.
-
-Absent on purpose: keep-alive after a refusal (one request, one answer), the time limit (the loop's), and frames.
+An `UpgradeMachine` handles one request and produces `UpgradeAccepted` or `UpgradeRejected`. The caller sends the
+response, closes a rejected connection and enforces the timeout. Checks run in nats-server's order, so a request with
+several errors gets the same response.
 """
 
 from __future__ import annotations
@@ -25,9 +23,9 @@ from services.shared.config.options.websocket import WebsocketOptions
 
 _ACCEPT_SUFFIX: Final = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 _KEY_BYTES: Final = 16
-_DEFLATE_ANSWER: Final = "permessage-deflate; server_no_context_takeover; client_no_context_takeover"
+_DEFLATE_RESPONSE: Final = "permessage-deflate; server_no_context_takeover; client_no_context_takeover"
 _DEFLATE_PARAMETERS: Final = frozenset({"server_no_context_takeover", "client_no_context_takeover"})
-_PERCENT_DAMAGED: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
+_INVALID_PERCENT_ESCAPE: Final = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _HOST: Final = re.compile(r"[A-Za-z0-9!$%&'()*+,\-.:;=\[\]_~]*")
 _PHRASES: Final = {
     400: "Bad Request",
@@ -43,7 +41,7 @@ _PHRASES: Final = {
 
 
 class UpgradeKind(Enum):
-    """Which protocol the path asks for."""
+    """The protocol selected by the request path."""
 
     CLIENT = "client"
     LEAFNODE = "leafnode"
@@ -54,7 +52,7 @@ _SUFFIXES: Final = {UpgradeKind.LEAFNODE: "/leafnode", UpgradeKind.MQTT: "/mqtt"
 
 
 class UpgradeRules(Struct, frozen=True, kw_only=True):
-    """What one listener accepts, made once from its options with `upgrade_rules`."""
+    """A listener's upgrade settings, built once by `upgrade_rules`."""
 
     options: WebsocketOptions
     origins: OriginPolicy
@@ -66,19 +64,19 @@ class NeedMore(Struct, frozen=True, kw_only=True):
     """The request is not complete."""
 
 
-class Refused(Struct, frozen=True, kw_only=True):
-    """No upgrade: send `response` (it may be empty), log `reason`, close."""
+class UpgradeRejected(Struct, frozen=True, kw_only=True):
+    """The upgrade failed: send `response`, which may be empty, log `reason` and close."""
 
     response: bytes
     reason: str
 
 
-class Accepted(Struct, frozen=True, kw_only=True):
-    """The upgrade is agreed: send `response`; frames follow in both directions.
+class UpgradeAccepted(Struct, frozen=True, kw_only=True):
+    """The upgrade succeeded: send `response`, then switch to WebSocket frames.
 
-    `compress`: permessage-deflate without context takeover. `no_masking`: the peer's frames come without masks.
-    `browser`: frames sent must be small; `fragment_compressed` is false for Safari, which wants each compressed message
-    in one frame all the same. `client_ip`: what a proxy says the client's address is, for logs only; empty if nothing.
+    `compress` enables permessage-deflate without context takeover. `no_masking` means the peer sends unmasked frames.
+    `browser` limits the outgoing frame size. `fragment_compressed` is false for Safari, which needs each compressed
+    message in a single frame. `client_ip` is the X-Forwarded-For address, if any.
     """
 
     response: bytes
@@ -92,8 +90,9 @@ class Accepted(Struct, frozen=True, kw_only=True):
 
 
 def upgrade_rules(options: WebsocketOptions, *, tls: bool, leafnodes: bool = False, mqtt: bool = False) -> UpgradeRules:
-    """The rules of a listener. `leafnodes` and `mqtt` say whether those features are on. Raises ValueError for an
-    allowed origin that is none.
+    """Build a listener's upgrade settings. `leafnodes` and `mqtt` enable those paths.
+
+    Raise ValueError for an invalid allowed origin.
     """
     kinds = {UpgradeKind.CLIENT}
     if leafnodes:
@@ -105,7 +104,7 @@ def upgrade_rules(options: WebsocketOptions, *, tls: bool, leafnodes: bool = Fal
 
 
 class UpgradeMachine:
-    """The upgrade of one connection. Feed it with `receive` until the outcome is not NeedMore, then drop it."""
+    """Upgrades one connection. Call `receive` until it returns something other than `NeedMore`."""
 
     __slots__ = ("_reader", "_rules")
 
@@ -113,80 +112,80 @@ class UpgradeMachine:
         self._rules = rules
         self._reader = RequestReader()
 
-    def receive(self, data: bytes) -> NeedMore | Refused | Accepted:
-        """The outcome after some more bytes."""
+    def receive(self, data: bytes) -> NeedMore | UpgradeRejected | UpgradeAccepted:
+        """Process more request bytes."""
         try:
             head = self._reader.receive(data)
-            return NeedMore() if head is None else _judge(self._rules, head)
+            return NeedMore() if head is None else _handle_request(self._rules, head)
         except RequestError as error:
-            return _unreadable(error)
+            return _reject_malformed(error)
 
 
-def _judge(rules: UpgradeRules, head: RequestHead) -> Refused | Accepted:
-    """The outcome for a complete request. Raises RequestError when target or host make no sense."""
-    place = _place(head)
-    objection = _objection(rules, head, place)
-    if objection is not None:
-        status, reason = objection
-        return _refusal(status, reason, with_body=head.method != "HEAD")
+def _handle_request(rules: UpgradeRules, head: RequestHead) -> UpgradeRejected | UpgradeAccepted:
+    """Accept or reject a complete request. Raise RequestError for a malformed target or host."""
+    target = _parse_target(head)
+    violation = _validate(rules, head, target)
+    if violation is not None:
+        status, reason = violation
+        return _reject(status, reason, with_body=head.method != "HEAD")
     if head.data_follows:
-        # The peer does not wait for the answer, so it does not speak WebSocket. There is no way to tell it.
-        return Refused(response=b"", reason="client sent data before handshake is complete")
-    return _accept(rules, head, place)
+        # A WebSocket client must wait for the response, so close without sending one.
+        return UpgradeRejected(response=b"", reason="client sent data before handshake is complete")
+    return _accept(rules, head, target)
 
 
-class _Place(Struct, frozen=True, kw_only=True):
-    """Where a request goes: the host it names and the protocol its path asks for."""
+class _Target(Struct, frozen=True, kw_only=True):
+    """A request's host and the protocol selected by its path."""
 
     host: str
     kind: UpgradeKind
 
 
-def _place(head: RequestHead) -> _Place:
+def _parse_target(head: RequestHead) -> _Target:
     host, path = head.first("host"), head.target.partition("?")[0]
     if path.startswith(("http://", "https://")):
-        # The absolute form overrules the Host field (RFC 9112, section 3.2.2).
+        # An absolute-form target overrides the Host header (RFC 9112, section 3.2.2).
         host, slash, path = path.partition("://")[2].partition("/")
         path = slash + path
     elif head.method == "GET" and not path.startswith("/"):
-        raise RequestError(400, f"target {head.target!r}, wanted a path")
-    if _PERCENT_DAMAGED.search(path):
-        raise RequestError(400, f"target {head.target!r} has a damaged percent-encoding")
+        raise RequestError(400, f"target {head.target!r}, expected a path")
+    if _INVALID_PERCENT_ESCAPE.search(path):
+        raise RequestError(400, f"target {head.target!r} has invalid percent-encoding")
     if _HOST.fullmatch(host) is None:
         raise RequestError(400, f"malformed Host {host!r}")
     for kind, suffix in _SUFFIXES.items():
         if path.endswith(suffix):
-            return _Place(host=host, kind=kind)
-    return _Place(host=host, kind=UpgradeKind.CLIENT)
+            return _Target(host=host, kind=kind)
+    return _Target(host=host, kind=UpgradeKind.CLIENT)
 
 
-def _objection(rules: UpgradeRules, head: RequestHead, place: _Place) -> tuple[int, str] | None:
-    """Status and reason of the first rule that the request breaks (RFC 6455, section 4.2.1)."""
-    if place.kind not in rules.kinds:
-        return 404, f"{place.kind.value} websocket endpoint not enabled"
+def _validate(rules: UpgradeRules, head: RequestHead, target: _Target) -> tuple[int, str] | None:
+    """Return the status and reason for the first failed check, if any (RFC 6455, section 4.2.1)."""
+    if target.kind not in rules.kinds:
+        return 404, f"{target.kind.value} websocket endpoint not enabled"
     if head.method != "GET":
         return 405, "request method must be GET"
-    if not place.host:
+    if not target.host:
         return 400, "'Host' missing in request"
-    if not head.lists("upgrade", "websocket"):
+    if not head.has_token("upgrade", "websocket"):
         return 400, "invalid value for header 'Upgrade'"
-    if not head.lists("connection", "upgrade"):
+    if not head.has_token("connection", "upgrade"):
         return 400, "invalid value for header 'Connection'"
     key = head.first("sec-websocket-key")
     if not key:
         return 400, "key missing"
     if not _is_key(key):
         return 400, "invalid websocket key"
-    if not head.lists("sec-websocket-version", "13"):
+    if not head.has_token("sec-websocket-version", "13"):
         return 400, "invalid version"
     origin = head.first("origin") or head.first("sec-websocket-origin")
-    objection = rules.origins.objection(origin, host_field=place.host, tls=rules.tls)
-    if objection is not None:
-        return 403, f"origin not allowed: {objection}"
+    violation = rules.origins.check(origin, host_header=target.host, tls=rules.tls)
+    if violation is not None:
+        return 403, f"origin not allowed: {violation}"
     return None
 
 
-def _accept(rules: UpgradeRules, head: RequestHead, place: _Place) -> Accepted:
+def _accept(rules: UpgradeRules, head: RequestHead, target: _Target) -> UpgradeAccepted:
     options = rules.options
     agent = head.first("user-agent")
     compress = options.compression and any(map(_is_deflate_offer, head.elements("sec-websocket-extensions")))
@@ -197,14 +196,14 @@ def _accept(rules: UpgradeRules, head: RequestHead, place: _Place) -> Accepted:
         "Sec-WebSocket-Accept": accept_value(head.first("sec-websocket-key")),
     }
     if compress:
-        fields["Sec-WebSocket-Extensions"] = _DEFLATE_ANSWER
+        fields["Sec-WebSocket-Extensions"] = _DEFLATE_RESPONSE
     if no_masking:
         fields["Nats-No-Masking"] = "true"
-    if place.kind is UpgradeKind.MQTT:
+    if target.kind is UpgradeKind.MQTT:
         fields["Sec-Websocket-Protocol"] = "mqtt"
-    return Accepted(
-        response=_message("101 Switching Protocols", [*fields.items(), *options.headers.items()], b""),
-        kind=place.kind,
+    return UpgradeAccepted(
+        response=_encode_response("101 Switching Protocols", [*fields.items(), *options.headers.items()], b""),
+        kind=target.kind,
         compress=compress,
         no_masking=no_masking,
         browser=agent.startswith("Mozilla/"),
@@ -215,7 +214,7 @@ def _accept(rules: UpgradeRules, head: RequestHead, place: _Place) -> Accepted:
 
 
 def accept_value(key: str) -> str:
-    """The proof that the server understood the key (RFC 6455, section 4.2.2)."""
+    """Compute Sec-WebSocket-Accept (RFC 6455, section 4.2.2)."""
     digest = hashlib.sha1(key.encode("latin-1") + _ACCEPT_SUFFIX, usedforsecurity=False).digest()
     return base64.b64encode(digest).decode("ascii")
 
@@ -228,9 +227,9 @@ def _is_key(key: str) -> bool:
 
 
 def _is_deflate_offer(offer: str) -> bool:
-    """Whether an extension is permessage-deflate with nothing in it that our fixed answer leaves out.
+    """Return whether this is a permessage-deflate offer compatible with our fixed response.
 
-    Window sizes for the server would have to be kept, so offers that insist on one are declined (RFC 7692, 7.1).
+    Offers with `server_max_window_bits` are declined, because accepting requires honoring it (RFC 7692, section 7.1).
     """
     name, *parameters = (part.strip().lower() for part in offer.split(";"))
     return name == "permessage-deflate" and all(
@@ -240,7 +239,7 @@ def _is_deflate_offer(offer: str) -> bool:
 
 
 def _forwarded_ip(head: RequestHead) -> str:
-    """The first address in X-Forwarded-For; empty when it is not an address."""
+    """Return the first X-Forwarded-For entry if it is an IP address, or an empty string."""
     candidate = head.first("x-forwarded-for").partition(",")[0].strip()
     try:
         return str(ipaddress.ip_address(candidate))
@@ -248,7 +247,7 @@ def _forwarded_ip(head: RequestHead) -> str:
         return ""
 
 
-def _refusal(status: int, reason: str, *, with_body: bool) -> Refused:
+def _reject(status: int, reason: str, *, with_body: bool) -> UpgradeRejected:
     body = f"{_PHRASES[status]}\n".encode("ascii")
     fields = [
         ("Content-Type", "text/plain; charset=utf-8"),
@@ -257,17 +256,19 @@ def _refusal(status: int, reason: str, *, with_body: bool) -> Refused:
         ("Content-Length", str(len(body))),
         ("Connection", "close"),
     ]
-    response = _message(f"{status} {_PHRASES[status]}", fields, body if with_body else b"")
-    return Refused(response=response, reason=reason)
+    response = _encode_response(f"{status} {_PHRASES[status]}", fields, body if with_body else b"")
+    return UpgradeRejected(response=response, reason=reason)
 
 
-def _unreadable(error: RequestError) -> Refused:
-    """The answer to what is not HTTP, or not enough of it to be judged."""
+def _reject_malformed(error: RequestError) -> UpgradeRejected:
+    """Build the response to a malformed HTTP request."""
     line = f"{error.status} {_PHRASES.get(error.status, 'Bad Request')}"
     fields = [("Content-Type", "text/plain; charset=utf-8"), ("Connection", "close")]
-    return Refused(response=_message(line, fields, line.encode("ascii")), reason=f"invalid HTTP request: {error}")
+    return UpgradeRejected(
+        response=_encode_response(line, fields, line.encode("ascii")), reason=f"invalid HTTP request: {error}"
+    )
 
 
-def _message(status_line: str, fields: list[tuple[str, str]], body: bytes) -> bytes:
+def _encode_response(status_line: str, fields: list[tuple[str, str]], body: bytes) -> bytes:
     head = "".join([f"HTTP/1.1 {status_line}\r\n", *(f"{name}: {value}\r\n" for name, value in fields), "\r\n"])
     return head.encode("latin-1") + body

@@ -1,6 +1,6 @@
-"""The addresses under which WebSocket clients find this server (reference: wire protocol 1.4, 1.15).
+"""Addresses advertised to WebSocket clients.
 
-INFO on a WebSocket connection names the listener as it is bound; `connect_urls` carries what others should dial.
+INFO reports the bound address in `host` and `port`, and the addresses to dial in `connect_urls`.
 """
 
 from __future__ import annotations
@@ -32,11 +32,10 @@ def info_endpoint(options: WebsocketOptions, *, bound_port: int) -> Endpoint:
 
 
 def connect_urls(options: WebsocketOptions, *, bound_port: int, interface_addresses: Iterable[str]) -> tuple[str, ...]:
-    """Our own entries of `connect_urls`, as `host:port`.
+    """Return this server's `host:port` entries for `connect_urls`.
 
-    That is `advertise` when given, else the bound host, else the interfaces' addresses without loopback and link-local
-    ones (`interface_addresses` is what the machine has that others can reach). Raises ValueError for an `advertise`
-    that is no `host[:port]`.
+    Use `advertise` if set, the externally reachable `interface_addresses` if bound to a wildcard address, and the bind
+    host otherwise. Raise ValueError if `advertise` is not `host[:port]`.
     """
     if options.advertise:
         return (str(parse_endpoint(options.advertise, default_port=bound_port)),)
@@ -51,9 +50,9 @@ def listener_url(options: WebsocketOptions, *, bound_port: int) -> str:
 
 
 def parse_endpoint(text: str, *, default_port: int) -> Endpoint:
-    """Splits `host`, `host:port`, `[ipv6]` or `[ipv6]:port`; a port of 0 or -1 stands for the default.
+    """Parse `host`, `host:port`, `[ipv6]` or `[ipv6]:port`; raise ValueError otherwise.
 
-    Raises ValueError with what is wrong.
+    Port 0 or -1 selects `default_port`.
     """
     host, port_text = _split(text)
     if not host:
@@ -61,7 +60,7 @@ def parse_endpoint(text: str, *, default_port: int) -> Endpoint:
     if port_text in ("", "0", "-1"):
         return Endpoint(host=host, port=default_port)
     if not (port_text.isascii() and port_text.isdigit() and int(port_text) <= 65_535):
-        raise ValueError(f"address {text!r}: port {port_text!r}, wanted 1 to 65535")
+        raise ValueError(f"address {text!r}: port {port_text!r}, expected 1 to 65535")
     return Endpoint(host=host, port=int(port_text))
 
 

@@ -1,13 +1,4 @@
-"""What can be wrong with a configuration.
-
-    ConfigError
-    ├── ParseError         the text is not in the configuration language; nothing was interpreted
-    ├── FileError          a file could not be read
-    ├── OptionErrors       options were refused or warned about; everything found in one pass
-    └── ValidationError    options contradict each other (checked at start and on reload, not by `-t`)
-
-Every `str()` is the text nats-server prints after `nats-server: ` (reference: operations 1.7, 2.13).
-"""
+"""Configuration errors. Their `str()` matches what nats-server prints after `nats-server: `."""
 
 from __future__ import annotations
 
@@ -15,11 +6,11 @@ from typing import NamedTuple
 
 
 class ConfigError(Exception):
-    """Any reason why a configuration cannot be used."""
+    """Base class of configuration errors."""
 
 
 class ParseError(ConfigError):
-    """The text breaks the grammar, a variable is missing, or an include fails. Raised at the first one."""
+    """A syntax error, undefined variable or failed include. Parsing stops at the first one."""
 
 
 class FileError(ConfigError):
@@ -27,11 +18,11 @@ class FileError(ConfigError):
 
 
 class ValidationError(ConfigError):
-    """Two options contradict each other."""
+    """Options conflict. Checked at startup and on reload, but not by `-t`."""
 
 
 class Position(NamedTuple):
-    """Where something was written. `line` counts from 1; `column` from 0 on line 1 and from 1 below it."""
+    """A source position. `line` is 1-based; `column` is 0-based on line 1 and 1-based on other lines."""
 
     file: str
     line: int
@@ -41,8 +32,8 @@ class Position(NamedTuple):
         return f"{self.file}:{self.line}:{self.column}"
 
 
-class OptionErrors(ConfigError):
-    """All problems of one pass; `errors` may be empty, then a start goes on and only `-t` refuses."""
+class InvalidOptionsError(ConfigError):
+    """All errors and warnings for a file. Warnings alone fail `-t` but do not prevent startup."""
 
     def __init__(self, *, warnings: tuple[str, ...], errors: tuple[str, ...]) -> None:
         super().__init__(warnings, errors)
@@ -53,8 +44,8 @@ class OptionErrors(ConfigError):
         return "".join(f"{line}\n" for line in (*self.warnings, *self.errors))
 
 
-class OptionProblem(Exception):
-    """One refused option, on its way to the list. Never leaves this package."""
+class OptionError(Exception):
+    """One invalid option. Always caught within this package and added to `Diagnostics`."""
 
     def __init__(self, message: str, *, at: Position) -> None:
         super().__init__(message)
@@ -62,43 +53,42 @@ class OptionProblem(Exception):
         self.at = at
 
 
-class Problems:
-    """Collects the warnings and errors of one pass, in the order of the file."""
+class Diagnostics:
+    """Collects warnings and errors in file order."""
 
     def __init__(self) -> None:
         self._warnings: list[str] = []
         self._errors: list[str] = []
 
     @property
-    def refused(self) -> int:
-        """How many errors were collected so far."""
+    def error_count(self) -> int:
         return len(self._errors)
 
-    def refuse(self, message: str, *, at: Position) -> None:
-        """An option that stops the start."""
+    def add_error(self, message: str, *, at: Position) -> None:
+        """Record an error that prevents startup."""
         self._errors.append(f"{at}: {message}")
 
     def warn(self, field: str, reason: str, *, at: Position) -> None:
-        """An option that is taken, though it should not be there."""
+        """Warn about a field that is accepted but misused."""
         self._warnings.append(f'{at}: invalid use of field "{field}": {reason}')
 
-    def warn_of_value(self, reason: str, *, at: Position) -> None:
-        """A value that is taken for another one."""
+    def warn_value(self, reason: str, *, at: Position) -> None:
+        """Warn that a value was replaced by another."""
         self._warnings.append(f"{at}: {reason}")
 
     def warn_empty(self, file: str) -> None:
-        """A file that says nothing."""
+        """Warn that the file has no options."""
         self._warnings.append(f"{file}: config has no values or is empty")
 
-    def found(self) -> OptionErrors | None:
-        """Everything collected so far, or None when there is nothing to say."""
+    def to_error(self) -> InvalidOptionsError | None:
+        """Return the collected errors and warnings, or None if there are none."""
         if not self._warnings and not self._errors:
             return None
-        return OptionErrors(warnings=tuple(self._warnings), errors=tuple(self._errors))
+        return InvalidOptionsError(warnings=tuple(self._warnings), errors=tuple(self._errors))
 
 
 def describe_os_error(error: OSError, path: str) -> str:
-    """The operating system's refusal in nats-server's form: `open F: no such file or directory`."""
+    """Format an OS error like nats-server: `open F: no such file or directory`."""
     reason = (error.strerror or str(error)).lower()
     verb = "read" if isinstance(error, IsADirectoryError) else "open"
     return f"{verb} {path}: {reason}"

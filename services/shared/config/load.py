@@ -1,8 +1,7 @@
-"""From flags, environment and a file to the options of a node (reference: operations 3.2).
+"""Loads a node's options from flags, the environment and the config file.
 
-Promise: `load_options` is what a start uses, `reload_options` what a running node uses for its next options and
-`check_file` what `-t` uses. All three are pure: the environment and the files come in as arguments. Contradictions
-between options are the business of `validation`, which the caller runs afterwards and `-t` does not.
+Startup uses `load_options`, reload uses `reload_options`, and `-t` uses `check_file`. The caller checks for conflicting
+options afterwards with `validation`.
 """
 
 from __future__ import annotations
@@ -13,43 +12,46 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.shared.config.baseline import with_defaults
-from services.shared.config.errors import FileError, OptionErrors, ValidationError
-from services.shared.config.includes import ReadFile, read_text
+from services.shared.config.defaults import with_defaults
+from services.shared.config.errors import FileError, InvalidOptionsError, ValidationError
+from services.shared.config.flags.overrides import FlagOverrides, apply_flags, flags_for_reload
 from services.shared.config.options.node import Options
-from services.shared.config.overrides import FlagOverrides, apply_flags, flags_after_start
+from services.shared.config.syntax.includes import ReadFile, read_text
 
 if TYPE_CHECKING:
+    from services.shared.config.jwt.pushed_accounts import ReadStoredJwts, StoredJwts
     from services.shared.config.options.tls import TlsOptions
-    from services.shared.config.pushed_accounts import Kept, ReadKept
 
 
-class Loaded(Struct, frozen=True, kw_only=True):
-    """Options ready to use, and the warnings to print before going on."""
+class LoadedConfig(Struct, frozen=True, kw_only=True):
+    """Loaded options and the warnings to print."""
 
     options: Options
     warnings: tuple[str, ...] = ()
 
 
-def nothing_kept(folder: str) -> Kept:
-    """Nobody has sent the resolver anything."""
-    from services.shared.config.pushed_accounts import Kept  # Few nodes have a resolver.
+def no_stored_jwts(directory: str) -> StoredJwts:
+    """Return an empty resolver store."""
+    from services.shared.config.jwt.pushed_accounts import StoredJwts
 
-    return Kept()
+    return StoredJwts()
 
 
 def load_options(
-    *, flags: FlagOverrides, environ: Mapping[str, str], read_file: ReadFile, read_kept: ReadKept = nothing_kept
-) -> Loaded:
-    """The options of a node that starts: defaults, then the file, then every given flag.
+    *,
+    flags: FlagOverrides,
+    environ: Mapping[str, str],
+    read_file: ReadFile,
+    read_stored_jwts: ReadStoredJwts = no_stored_jwts,
+) -> LoadedConfig:
+    """Load the startup options. Flags override the file, which overrides the defaults.
 
-    `read_kept` looks into the directory of the resolver.
-
-    Raises FileError, ParseError, OptionErrors (with at least one error) or ValidationError (TLS flags).
+    `read_stored_jwts` reads the resolver directory. Raise FileError, ParseError, InvalidOptionsError (with at least one
+    error) or ValidationError (TLS flags).
     """
-    loaded = Loaded(options=Options())
+    loaded = LoadedConfig(options=Options())
     if flags.config_file:
-        loaded = _load_file(flags.config_file, environ=environ, read_file=read_file, read_kept=read_kept)
+        loaded = _load_file(flags.config_file, environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts)
     options = apply_flags(loaded.options, flags)
     if options.tls_from_flags and options.tls is not None:
         options = replace(options, tls=_check_flag_files(options.tls, read_file))
@@ -57,55 +59,63 @@ def load_options(
 
 
 def reload_options(
-    *, flags: FlagOverrides, environ: Mapping[str, str], read_file: ReadFile, read_kept: ReadKept = nothing_kept
-) -> Loaded:
-    """The next options of a running node: the file as it is now, under the flags that survive a reload.
+    *,
+    flags: FlagOverrides,
+    environ: Mapping[str, str],
+    read_file: ReadFile,
+    read_stored_jwts: ReadStoredJwts = no_stored_jwts,
+) -> LoadedConfig:
+    """Reread the config file and apply the flags that survive a reload.
 
-    Raises what `load_options` raises, and FileError when the node was started without a file.
+    Raise the same errors as `load_options`, or FileError if the node was started without a config file.
     """
     if not flags.config_file:
         raise FileError("can only reload config when a file is provided using -c or --config")
     return load_options(
-        flags=flags_after_start(flags), environ=environ, read_file=read_file, read_kept=read_kept
-    )  # fmt: skip
+        flags=flags_for_reload(flags), environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts
+    )
 
 
 def check_file(path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> str:
-    """The digest of a file without any problem; warnings count as problems here.
+    """Check a config file and return its digest.
 
-    Raises FileError, ParseError or OptionErrors.
+    Raise FileError, ParseError or InvalidOptionsError. Warnings count as errors.
     """
-    loaded, problems = _read(path, environ=environ, read_file=read_file, read_kept=nothing_kept)
-    if problems is not None:
-        raise problems
+    loaded, diagnostics = _read(path, environ=environ, read_file=read_file, read_stored_jwts=no_stored_jwts)
+    if diagnostics is not None:
+        raise diagnostics
     return loaded.config_digest
 
 
-def _load_file(path: str, *, environ: Mapping[str, str], read_file: ReadFile, read_kept: ReadKept) -> Loaded:
-    options, problems = _read(path, environ=environ, read_file=read_file, read_kept=read_kept)
-    if problems is None:
-        return Loaded(options=options)
-    if problems.errors:
-        raise problems
-    return Loaded(options=options, warnings=problems.warnings)
+def _load_file(
+    path: str, *, environ: Mapping[str, str], read_file: ReadFile, read_stored_jwts: ReadStoredJwts
+) -> LoadedConfig:
+    options, diagnostics = _read(path, environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts)
+    if diagnostics is None:
+        return LoadedConfig(options=options)
+    if diagnostics.errors:
+        raise diagnostics
+    return LoadedConfig(options=options, warnings=diagnostics.warnings)
 
 
 def _read(
-    path: str, *, environ: Mapping[str, str], read_file: ReadFile, read_kept: ReadKept
-) -> tuple[Options, OptionErrors | None]:
-    # Only a node with a file pays for the language and the tables.
-    from services.shared.config.digest import config_digest
-    from services.shared.config.parser import parse
-    from services.shared.config.schema import interpret
+    path: str, *, environ: Mapping[str, str], read_file: ReadFile, read_stored_jwts: ReadStoredJwts
+) -> tuple[Options, InvalidOptionsError | None]:
+    # Imported lazily to speed up startup without a config file.
+    from services.shared.config.schema.top_level import build_options
+    from services.shared.config.syntax.digest import config_digest
+    from services.shared.config.syntax.parser import parse
 
     config = parse(read_text(path, read_file), file=path, environ=environ, read_file=read_file)
-    onto = Options(config_file=path, config_digest=config_digest(config))
-    options, problems = interpret(config, file=path, read_file=read_file, onto=onto, read_kept=read_kept)
-    return options, problems.found()
+    base = Options(config_file=path, config_digest=config_digest(config))
+    options, diagnostics = build_options(
+        config, file=path, read_file=read_file, base=base, read_stored_jwts=read_stored_jwts
+    )
+    return options, diagnostics.to_error()
 
 
 def _check_flag_files(tls: TlsOptions, read_file: ReadFile) -> TlsOptions:
-    from services.shared.config.schema_tls import TlsFileError, check_tls_files
+    from services.shared.config.schema.tls import TlsFileError, check_tls_files
 
     try:
         return check_tls_files(tls, read_file=read_file)

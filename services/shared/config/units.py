@@ -1,7 +1,6 @@
-"""Numbers with units as the configuration writes them: integer suffixes and Go durations, both ways.
+"""Parsing and formatting of integer suffixes and Go durations.
 
-Integers are int64 as in nats-server; products wrap around there, here they are refused (reference: operations 1.5).
-Durations are nanoseconds.
+Integers are int64. Overflow is an error here, whereas nats-server wraps around. Durations are in nanoseconds.
 """
 
 from __future__ import annotations
@@ -39,14 +38,14 @@ _DURATION_PART = re.compile(r"([0-9]*)(\.[0-9]*)?([^0-9.]*)")
 
 
 def parse_integer(text: str) -> int:
-    """The integer that `-12`, `64k` or `64MiB` stands for. Raises ParseError with nats-server's wording."""
+    """Parse an integer such as `-12`, `64k` or `64MiB`. Raise ParseError if it is invalid."""
     end = 1 if text.startswith("-") else 0
     while end < len(text) and text[end].isdecimal():
         end += 1
     digits, suffix = text[:end], text[end:].lower()
     if not digits.isascii():
         raise ParseError(f"expected integer, but got '{text}'")
-    # The longest int64 has 19 digits: anything longer is out of range, whatever it costs to convert.
+    # An int64 has at most 19 digits. Check the length first to avoid converting huge inputs.
     significant = digits.lstrip("-").lstrip("0")
     if len(significant) > 19 or not INT64_MIN <= int(digits) <= INT64_MAX:
         raise ParseError(f"integer '{text}' is out of the range")
@@ -64,16 +63,16 @@ def _multiplier(suffix: str, text: str) -> int:
         return _THOUSANDS[letter]
     if rest in ("b", "i", "ib"):
         return _KIBI[letter]
-    # nats-server drops the whole option silently here.
+    # nats-server silently drops the option in this case.
     raise ParseError(f"integer '{text}' has an unknown suffix, expected one such as k, kb, ki or kib")
 
 
 class DurationError(ValueError):
-    """Not a duration; the text is Go's."""
+    """An invalid duration. The message matches Go's."""
 
 
 def parse_duration_ns(text: str) -> int:
-    """Nanoseconds in a Go duration such as `1h30m`, `1.5s`, `-10ms` or `0`. Raises DurationError."""
+    """Parse a Go duration such as `1h30m`, `1.5s`, `-10ms` or `0`. Raise DurationError if it is invalid."""
     negative = text.startswith("-")
     rest = text[1:] if text[:1] in ("-", "+") else text
     if rest == "0":
@@ -105,7 +104,7 @@ def _fraction_ns(fraction: str | None, scale: int) -> int:
 
 
 def format_duration(duration_ns: int) -> str:
-    """A duration as Go prints it: `2m0s`, `1.5s`, `50ms`, `0s`."""
+    """Format a duration like Go: `2m0s`, `1.5s`, `50ms`, `0s`."""
     if duration_ns == 0:
         return "0s"
     sign = "-" if duration_ns < 0 else ""
@@ -133,7 +132,7 @@ def _decimal(value: int, scale: int) -> str:
 
 
 def format_float(value: float) -> str:
-    """A float as Go's %v prints it: `3`, `1.5`, `1e+21`."""
+    """Format a float like Go's %v: `3`, `1.5`, `1e+21`."""
     if value == int(value) and abs(value) < 1e21:
         return str(int(value))
     return repr(value)

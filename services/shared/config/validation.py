@@ -1,7 +1,6 @@
-"""Contradictions between options, found before a node starts and before a reload (reference: operations 2.13).
+"""Checks for conflicting options, run at startup and before a reload.
 
-Not part of `-t`, as with nats-server. Everything here depends on the options alone: whether a port is free or a
-directory exists is found out by whoever opens it.
+As in nats-server, `-t` does not run them. They inspect only the options, not ports or directories.
 """
 
 from __future__ import annotations
@@ -10,12 +9,12 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from services.shared.config.addresses import split_host_port
 from services.shared.config.errors import ValidationError
-from services.shared.config.leaf_urls import parse_leaf_url, shown_leaf_url
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
 from services.shared.config.units import format_duration
+from services.shared.config.urls.host_port import split_host_port
+from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.quote import quote
 
@@ -34,13 +33,13 @@ _GLOBAL_ACCOUNT: Final = "$G"
 
 
 def validate_options(options: Options) -> None:
-    """Raises ValidationError with the first contradiction."""
+    """Raise ValidationError for the first conflict."""
     _check_limits(options)
     if options.fleet.client_token and (
-        options.authorization.defined or options.operators.are_trusted or options.no_auth_user
+        options.authorization.defined or options.operators.enabled or options.no_auth_user
     ):
         raise ValidationError("fleet client_token cannot be combined with authorization, no_auth_user or an operator")
-    if options.operators.are_trusted:
+    if options.operators.enabled:
         _check_operators(options)
     _check_no_auth_user(options.no_auth_user, options)
     _check_system_account(options)
@@ -68,8 +67,11 @@ def validate_options(options: Options) -> None:
 
 
 def _check_default_domain(options: Options, *, account: str, domain: str) -> None:
-    name, declared = quote(account), next((each for each in options.accounts if each.name == account), None)
-    if options.operators.are_trusted:
+    name, declared = (
+        quote(account),
+        next((candidate for candidate in options.accounts if candidate.name == account), None),
+    )
+    if options.operators.enabled:
         if not is_public(account, KeyKind.ACCOUNT):
             raise ValidationError(
                 f"default_js_domain contains account name {name}, which is not a valid public account nkey"
@@ -95,7 +97,7 @@ def _check_jetstream(options: Options) -> None:
 
 
 def configured_users(options: Options) -> Iterator[UserOptions]:
-    """Every user of the configuration, of the authorization block and of all accounts."""
+    """Yield the users of the `authorization` block and of all accounts."""
     yield from options.authorization.users
     for account in options.accounts:
         yield from account.users
@@ -117,7 +119,7 @@ def _check_limits(options: Options) -> None:
 
 
 def _check_proxies(options: Options) -> None:
-    """Every trusted proxy has a key: the file may have left one out."""
+    """Check that every trusted proxy has a key."""
     if options.proxies is not None and "" in options.proxies.trusted:
         raise ValidationError('proxy trusted key "" is invalid')
 
@@ -135,7 +137,7 @@ def _check_no_auth_user(name: str, options: Options) -> None:
 
 
 def _check_operators(options: Options) -> None:
-    """Where operators are trusted nobody else says who there is."""
+    """Check operator mode, in which accounts and users cannot be configured directly."""
     operators = options.operators
     if operators.jwts and operators.bare_keys:
         raise ValidationError("conflicting options for 'TrustedKeys' and 'TrustedOperators'")
@@ -164,10 +166,10 @@ def _check_websocket(websocket: WebsocketOptions, options: Options) -> None:
         _check_origin(origin)
     _check_no_auth_user(websocket.no_auth_user, options)
     if any(configured_users(options)):
-        for what, value in (("username", websocket.user), ("token", websocket.token)):
+        for option, value in (("username", websocket.user), ("token", websocket.token)):
             if value:
-                raise ValidationError(f"websocket authentication {what} not compatible with presence of users/nkeys")
-    if websocket.jwt_cookie and not options.operators.are_trusted:
+                raise ValidationError(f"websocket authentication {option} not compatible with presence of users/nkeys")
+    if websocket.jwt_cookie and not options.operators.enabled:
         raise ValidationError(
             "trusted operators or trusted keys configuration is required for JWT authentication via cookie "
             f"{quote(websocket.jwt_cookie)}"
@@ -183,19 +185,18 @@ def _check_cluster(cluster: ClusterOptions) -> None:
     if cluster.name == "_":
         raise ValidationError('cluster name "_" is reserved')
     if cluster.compression.mode != "accept":
-        # Imported here: few clusters say anything of it.
-        from services.shared.config.schema_compression import check_compression
+        from services.shared.config.schema.compression import check_compression
 
         check_compression(cluster.compression)
     if cluster.tls is not None and not cluster.tls.certificates:
-        raise ValidationError("TLS of a cluster needs a certificate: each server shows its own, whoever dials")
+        raise ValidationError("cluster TLS requires a certificate; set cert_file and key_file")
     if cluster.routes and not cluster.port:
         raise ValidationError("solicited routes require cluster capabilities, e.g. --cluster")
     _check_advertised("Error setting cluster address with ClusterAdvertise value of %s, err=", cluster.advertise)
 
 
 def _check_pinned_accounts(cluster: ClusterOptions, system_account: str) -> None:
-    """Accounts with a connection of their own; the system account is one by itself."""
+    """Check the accounts with dedicated routes. The system account is included implicitly."""
     if not cluster.accounts:
         return
     if cluster.pool_size < 0:
@@ -205,16 +206,16 @@ def _check_pinned_accounts(cluster: ClusterOptions, system_account: str) -> None
         pinned = (*pinned, system_account)
     for name in pinned:
         if pinned.count(name) > 1:
-            shown = " ".join(map(quote, pinned))
-            raise ValidationError(f"found duplicate account name {quote(name)} in pinned accounts list [{shown}]")
+            formatted = " ".join(map(quote, pinned))
+            raise ValidationError(f"found duplicate account name {quote(name)} in pinned accounts list [{formatted}]")
 
 
 def _check_leaf_accounts(leafnodes: LeafnodesOptions, options: Options) -> None:
     accounts = {_GLOBAL_ACCOUNT, options.system_account or "$SYS", *(account.name for account in options.accounts)}
-    if options.operators.are_trusted:
-        _check_claimed_leafs(leafnodes)
-        if options.operators.finds_accounts:
-            return  # accounts may come while the node runs
+    if options.operators.enabled:
+        _check_operator_leafnodes(leafnodes)
+        if options.operators.has_dynamic_resolver:
+            return  # Accounts may be resolved at runtime.
     for name in (leafnodes.account, *(user.account for user in leafnodes.users)):
         if name and name not in accounts:
             raise ValidationError(f"cannot find local account {quote(name)} specified in leafnode authorization")
@@ -223,9 +224,9 @@ def _check_leaf_accounts(leafnodes: LeafnodesOptions, options: Options) -> None:
             raise ValidationError(f"cannot find local account {quote(remote.account)} specified in leafnode remote")
 
 
-def _check_claimed_leafs(leafnodes: LeafnodesOptions) -> None:
-    """Where operators are trusted leaf nodes come with JWTs, too, and accounts are named by their keys."""
-    from services.shared.identity.nkeys import KeyKind, is_public  # Only these nodes pay for it.
+def _check_operator_leafnodes(leafnodes: LeafnodesOptions) -> None:
+    """Check leafnodes in operator mode: they authenticate with JWTs and name accounts by public key."""
+    from services.shared.identity.nkeys import KeyKind, is_public
 
     if leafnodes.users:
         raise ValidationError("operator mode does not allow specifying users in leafnode config")
@@ -244,9 +245,9 @@ def _check_leafnodes(leafnodes: LeafnodesOptions, options: Options) -> None:
     seen = set()
     for remote in leafnodes.remotes:
         if remote.identity in seen:
-            shown = " ".join(quote(shown_leaf_url(url)) for url in remote.urls)
+            formatted = " ".join(quote(redact_leaf_url(url)) for url in remote.urls)
             raise ValidationError(
-                f"duplicate remote urls=[{shown}], account={quote(remote.account or _GLOBAL_ACCOUNT)}"
+                f"duplicate remote urls=[{formatted}], account={quote(remote.account or _GLOBAL_ACCOUNT)}"
             )
         seen.add(remote.identity)
         _check_urls(remote)
@@ -254,12 +255,11 @@ def _check_leafnodes(leafnodes: LeafnodesOptions, options: Options) -> None:
 
     for compression in (leafnodes.compression, *(remote.compression for remote in leafnodes.remotes)):
         if compression != LeafnodesOptions().compression:
-            # Imported here: few say anything of it.
-            from services.shared.config.schema_compression import check_compression
+            from services.shared.config.schema.compression import check_compression
 
             check_compression(compression)
     if leafnodes.port and leafnodes.tls is not None and not leafnodes.tls.certificates:
-        raise ValidationError("TLS of leafnodes needs a certificate: whoever is dialled shows one")
+        raise ValidationError("leafnode TLS requires a certificate; set cert_file and key_file")
     _check_advertised("Error setting leafnode address with Advertise value of %s, err=", leafnodes.advertise)
 
 
@@ -273,10 +273,10 @@ def _check_gateway(gateway: GatewayOptions, options: Options) -> None:
             "leaf nodes and gateways (both being defined) require a system account to also be configured"
         )
     if options.fleet.routers > 1:
-        raise ValidationError("a gateway is not supported yet where a node has several routers")
+        raise ValidationError("gateways are not supported yet on a node with several routers")
     for tls in (gateway.tls, *(remote.tls for remote in gateway.gateways)):
         if tls is not None and not tls.certificates:
-            raise ValidationError("TLS of a gateway needs a certificate: each server shows its own, whoever dials")
+            raise ValidationError("gateway TLS requires a certificate; set cert_file and key_file")
     cluster = options.cluster
     if not gateway.name:
         raise ValidationError("gateway has no name")
@@ -286,9 +286,9 @@ def _check_gateway(gateway: GatewayOptions, options: Options) -> None:
         raise ValidationError('cluster name "_" is reserved')
     if gateway.port == 0:
         raise ValidationError(f"gateway {quote(gateway.name)} has no port specified (select -1 for random port)")
-    for at, remote in enumerate(gateway.gateways):
+    for index, remote in enumerate(gateway.gateways):
         if not remote.name:
-            raise ValidationError(f"gateway in the list {at} has no name")
+            raise ValidationError(f"gateway in the list {index} has no name")
         if not remote.urls:
             raise ValidationError(f"gateway {quote(remote.name)} has no URL")
 
@@ -298,16 +298,16 @@ def _check_gateway(gateway: GatewayOptions, options: Options) -> None:
 
 
 def _check_urls(remote: RemoteOptions) -> None:
-    """Hubs of one remote are all reached over WebSocket, or none is."""
+    """Check that a remote does not mix WebSocket and non-WebSocket URLs."""
     if len({parse_leaf_url(url).websocket for url in remote.urls}) > 1:
-        shown = " ".join(quote(shown_leaf_url(url)) for url in remote.urls)
+        formatted = " ".join(quote(redact_leaf_url(url)) for url in remote.urls)
         raise ValidationError(
-            f"remote leaf node configuration cannot have a mix of websocket and non-websocket urls: [{shown}]"
+            f"remote leaf node configuration cannot have a mix of websocket and non-websocket urls: [{formatted}]"
         )
 
 
 def _check_origin(origin: str) -> None:
-    """An origin must be an absolute URL with scheme http or https."""
+    """Check that the origin is an absolute http or https URL."""
     scheme, separator, rest = origin.partition("://")
     authority = rest.partition("/")[0]
     reason = ""
@@ -325,11 +325,11 @@ def _check_origin(origin: str) -> None:
         reason = f"invalid port {quote(':' + port)} after host"
     if reason:
         raise ValidationError(f"unable to parse allowed origin: parse {quote(origin)}: {reason}")
-    unfit = f"unable to parse allowed origin {quote(origin)}"
+    prefix = f"unable to parse allowed origin {quote(origin)}"
     if scheme.lower() not in ("http", "https") or not separator:
-        raise ValidationError(f"{unfit}: allowed origins must be absolute URLs with http or https scheme")
+        raise ValidationError(f"{prefix}: allowed origins must be absolute URLs with http or https scheme")
     if not authority:
-        raise ValidationError(f"{unfit}: host is required")
+        raise ValidationError(f"{prefix}: host is required")
 
 
 def _check_header(header: str, value: str) -> None:
@@ -339,15 +339,17 @@ def _check_header(header: str, value: str) -> None:
         raise ValidationError(
             f"websocket: invalid header {quote(header)}, {quote(_RESERVED_PREFIX)} prefix not allowed"
         )
-    # nats-server sends any text as a header, and whatever follows a line break in it.
+    # nats-server sends headers unchecked, including embedded line breaks.
     if not _HEADER_NAME.fullmatch(header):
-        raise ValidationError(f"websocket: invalid header {quote(header)}, wanted the name of a header")
+        raise ValidationError(f"websocket: invalid header {quote(header)}, not a valid HTTP header name")
     if not {"\r", "\n", "\0"}.isdisjoint(value):
-        raise ValidationError(f"websocket: invalid value {quote(value)} of header {quote(header)}, wanted one line")
+        raise ValidationError(
+            f"websocket: invalid value {quote(value)} of header {quote(header)}, must be a single line"
+        )
 
 
 def _check_advertised(prefix: str, address: str) -> None:
-    """An advertised address is a host or `host:port`."""
+    """Check that an advertised address is a host or `host:port`."""
     split = split_host_port(address) if address else None
     if split is None or not split[1] or split[1].isdecimal():
         return
@@ -367,7 +369,7 @@ def _check_ports(options: Options) -> None:
         ports.append(("gateway port", options.gateway.port))
     for name, port in ports:
         if not -1 <= port <= _PORT_MAX:
-            raise ValidationError(f"{name} wants a number from 0 to {_PORT_MAX}, or -1 for a free one, got {port}")
+            raise ValidationError(f"{name} must be from 0 to {_PORT_MAX}, or -1 for a random port, got {port}")
 
 
 def _check_monitoring(options: Options) -> None:

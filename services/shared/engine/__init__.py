@@ -1,8 +1,9 @@
-"""The one door to the native engine. Nothing else imports `_native`.
+"""Typed interface to the native engine, `_native`.
 
-The edge is batch-only and pull-only: rules and sockets go down, events come up when the control plane asks for them.
+Calls work on batches. The control plane passes in rules and sockets, and polls for events.
 
-    handover, rules    what goes down: connections, and what the engine decides by
-    forwarding         the engine of a router; manual has one without a thread, streams the thread beside it
-    views, prospects   what there is, and what would become of a message, for whoever asks
+- `handover`, `rules`: connection settings, permissions, mappings and imports
+- `forwarding`, `manual`: the engine with and without a forwarding thread
+- `streams`: the JetStream worker thread
+- `views`, `explain`: monitoring data and routing explanations
 """

@@ -1,4 +1,4 @@
-"""Per-message work on backup archives (`engine/streams/src/backup`)."""
+"""Native per-message processing of backup archives."""
 
 from __future__ import annotations
 
@@ -12,38 +12,41 @@ FileStoreReader = _native.FileStoreReader
 
 
 class SequenceRange(NamedTuple):
-    """Both ends are included."""
+    """An inclusive range of sequences."""
 
     first: int
     last: int
 
 
 class Summary(msgspec.Struct, frozen=True):
-    """The complete messages at the front of a buffer. Those asked for are in `buffer[start:end]`."""
+    """Summary of the complete messages at the start of a buffer. The selected ones are in `buffer[start:end]`."""
 
     start: int
     end: int
     messages: int
     last_seq: int
     invalid_seq: int
-    """A message whose subject has whitespace or exceeds 32 KiB, or whose sequence is out of range or order; otherwise 0."""
+    """Sequence of an invalid message, or 0.
+
+    Invalid means whitespace in the subject, a subject over 32 KiB, or a sequence out of range or order.
+    """
     gaps: list[SequenceRange]
     sources: dict[str, int]
     """The last origin sequence in `Nats-Stream-Source` headers, by "NAME FILTER"."""
 
 
 class JoinSide(NamedTuple):
-    """How many bytes of a buffer were read, and its entries whose sequence the other buffer has too."""
+    """The bytes consumed from one buffer, and its entries whose sequence also occurs in the other."""
 
     consumed: int
     matched: bytes
 
 
 def summarize(entries: bytes, *, after: int = 0) -> Summary:
-    """Describes the messages with a sequence above `after`."""
+    """Summarize the messages with a sequence above `after`."""
     return msgspec.json.decode(_native.summarize_entries(entries, after), type=Summary)
 
 
 def join(left: bytes, right: bytes) -> list[JoinSide]:
-    """Joins two buffers by sequence until one of them ends."""
+    """Join two buffers by sequence until either one ends."""
     return [JoinSide(*side) for side in _native.join_entries(left, right)]

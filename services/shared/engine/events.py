@@ -10,7 +10,7 @@ from typing import Final, Literal, NamedTuple, TypeAlias, get_args
 
 from msgspec import Struct, convert
 
-from services.shared.engine.handover import Arrival
+from services.shared.engine.handover import AcceptInfo
 from services.shared.engine.views import SubscriptionView, Traffic
 from services.shared.wire.close_reasons import CloseReason
 
@@ -23,7 +23,7 @@ class ConnectionAccepted(_Tagged, frozen=True, tag="arrived"):
     """The engine accepted a socket from one of its listeners."""
 
     cid: int
-    accepted: Arrival
+    accepted: AcceptInfo
 
 
 class ConnectReceived(_Tagged, frozen=True, tag="connect"):
@@ -31,7 +31,7 @@ class ConnectReceived(_Tagged, frozen=True, tag="connect"):
 
     cid: int
     json: bytes
-    accepted: Arrival | None
+    accepted: AcceptInfo | None
 
 
 class ClientAdmitted(_Tagged, frozen=True, tag="admitted"):
@@ -84,7 +84,7 @@ class ConnectionClosed(_Tagged, frozen=True, tag="closed"):
     stats: FinalStats
     subscriptions: list[SubscriptionView]
     metadata: bytes
-    accepted: Arrival | None
+    accepted: AcceptInfo | None
 
 
 class Delivery(_Tagged, frozen=True, tag="deliver"):
@@ -226,9 +226,21 @@ class ProtocolTrace(_Tagged, frozen=True, tag="trace"):
 
 
 Event: TypeAlias = (
-    ConnectionAccepted | ConnectReceived | ClientAdmitted | ClientInfoReceived | PeerInfoReceived | PeerErrorReceived
-    | ConnectionClosed | Delivery | MessageTraced | PermissionViolation | AutoUnsubscribed | LatencySampled
-    | InterestChanged | SlowConsumer | ProtocolTrace
+    ConnectionAccepted
+    | ConnectReceived
+    | ClientAdmitted
+    | ClientInfoReceived
+    | PeerInfoReceived
+    | PeerErrorReceived
+    | ConnectionClosed
+    | Delivery
+    | MessageTraced
+    | PermissionViolation
+    | AutoUnsubscribed
+    | LatencySampled
+    | InterestChanged
+    | SlowConsumer
+    | ProtocolTrace
 )
 
 _TYPES: Final[dict[object, type[Event]]] = {kind.__struct_config__.tag: kind for kind in get_args(Event)}

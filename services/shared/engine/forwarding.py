@@ -1,7 +1,7 @@
-"""The forwarding engine as the control plane uses it: typed values down, events up.
+"""The control plane's interface to the forwarding engine.
 
-All methods but `totals`, `wanted` and `set_permit` return at once; those wait for the end of the forwarding thread's current
-batch, which is short. Questions about what there is are asked of the `views`.
+`totals`, `has_interest` and `set_permissions` block briefly, until the forwarding thread finishes its current batch.
+Other commands return immediately. Monitoring queries are in `views`.
 """
 
 from __future__ import annotations
@@ -11,18 +11,18 @@ from typing import Final
 
 from services.shared.engine import _native
 from services.shared.engine.events import Event, decode_event
-from services.shared.engine.handover import Door, Handover, Watch
-from services.shared.engine.layers import S2Session, TlsSession, WebsocketLayer, WebsocketSession
-from services.shared.engine.rules import Imports, Mappings, Permit
+from services.shared.engine.handover import EngineListener, Handover, TimeoutOverrides
+from services.shared.engine.layers import S2Session, TlsSession, WebsocketParams, WebsocketSession
+from services.shared.engine.rules import CompiledPermissions, Imports, Mappings
 from services.shared.engine.views import EngineViews, ForwardingViews
 from services.shared.wire.close_reasons import CloseReason
 
-_ESCAPES: Final = {ord(blank): f"%{ord(blank):02X}" for blank in " \t\r\n"}
-"""An account name is one argument of a control line."""
+_ESCAPES: Final = {ord(char): f"%{ord(char):02X}" for char in " \t\r\n"}
+"""Escapes whitespace, because an account name must be a single argument in a control line."""
 
 
 class EngineControl:
-    """What the control plane may ask of an engine, however it is driven."""
+    """Operations shared by the threaded and manual engines."""
 
     __slots__ = ("_engine",)
 
@@ -33,115 +33,118 @@ class EngineControl:
         return [decode_event(raw) for raw in self._engine.events(at_most)]
 
     def dropped_events(self) -> int:
-        """How many events nobody took in time."""
+        """Return the number of events dropped because the queue was full."""
         return self._engine.dropped_events()
 
-    def waiting_events(self) -> int:
-        """How many events nobody has taken yet."""
-        return self._engine.waiting_events()
+    def pending_events(self) -> int:
+        """Return the number of queued events."""
+        return self._engine.pending_events()
 
     def configure(self, limits: dict[str, object]) -> None:
-        """Replaces the limits that hold for all connections."""
+        """Replace the limits that apply to all connections."""
         self._engine.configure(limits)
 
     def install_account(self, number: int, mappings: Mappings | None = None) -> None:
-        """Makes an account known, or replaces its mappings."""
+        """Create an account or replace its mappings."""
         self._engine.install_account(number, mappings)
 
     def install_imports(self, changes: Sequence[tuple[int, Imports]]) -> None:
-        """Replaces what these accounts import, all at once."""
+        """Atomically replace the imports of the given accounts."""
         self._engine.install_imports(changes)
 
     def next_cid(self) -> int:
-        """A client id for a connection that is going to be adopted."""
+        """Allocate a client ID."""
         return self._engine.next_cid()
 
     def readmit(self, handover: Handover) -> None:
-        """Answers the CONNECT of a connection: it goes on as the handover says, without its old subscriptions."""
+        """Accept a CONNECT: apply `handover`, drop the connection's old subscriptions and resume it."""
         self._engine.readmit(handover.as_mapping())
 
     def close(self, cid: int, reason: CloseReason, text: str | None = None) -> None:
-        """Closes a connection, after an `-ERR` if there is a text."""
+        """Close a connection, sending `text` as an `-ERR` first if given."""
         self._engine.close(cid, reason, text)
 
-    def announce(self, cids: Sequence[int], info: bytes) -> None:
-        """Sends an INFO to connections that want it; those before their first PONG get it with that."""
-        self._engine.announce(cids, info)
+    def send_info(self, cids: Sequence[int], info: bytes) -> None:
+        """Send an asynchronous INFO to the connections that accept it.
 
-    def set_permit(self, cid: int, permit: Permit | None) -> list[str]:
-        """Replaces what a connection may do; returns the subscriptions that it lost, for the log."""
-        return self._engine.set_permit(cid, permit)
+        It is deferred until a connection's first PONG.
+        """
+        self._engine.send_info(cids, info)
+
+    def set_permissions(self, cid: int, permissions: CompiledPermissions | None) -> list[str]:
+        """Replace a connection's permissions and return the removed subscriptions for logging."""
+        return self._engine.set_permissions(cid, permissions)
 
     def set_limits(self, cid: int, *, payload_max: int, subs_max: int) -> None:
-        """Replaces the limits of a connection."""
+        """Replace a connection's limits."""
         self._engine.set_limits(cid, payload_max, subs_max)
 
-    def set_about(self, cid: int, about: bytes) -> None:
-        """Replaces the note about a connection."""
-        self._engine.set_about(cid, about)
+    def set_metadata(self, cid: int, metadata: bytes) -> None:
+        """Replace a connection's monitoring metadata."""
+        self._engine.set_metadata(cid, metadata)
 
     def set_client_info(self, cid: int, info: tuple[bytes, bytes, bytes] | None) -> None:
-        """Replaces what services of other accounts may know about a connection."""
+        """Replace the client information shared with imported services."""
         self._engine.set_client_info(cid, info)
 
     def subscribe(self, *, account: int, subject: bytes, tag: int, queue: bytes | None = None) -> None:
-        """Asks for what is published on a subject: `deliver` events with the tag."""
+        """Add an internal subscription. Messages arrive as `deliver` events with `tag`."""
         self._engine.subscribe(account, subject, tag, queue)
 
     def publish(self, messages: Sequence[tuple[int, bytes, bytes, int, bytes]]) -> None:
-        """Publishes messages `(account, subject, reply, header_bytes, body)`."""
+        """Publish `(account, subject, reply, header_bytes, body)` messages."""
         self._engine.publish(messages)
 
     def totals(self) -> dict[str, int]:
-        """Counters of the whole engine."""
+        """Return engine-wide counters."""
         return self._engine.totals()
 
     @property
     def views(self) -> EngineViews:
-        """What there is, for whoever asks."""
+        """Monitoring queries."""
         return EngineViews(self._engine)
 
     def interest_stamp(self, account: int) -> int:
-        """A number that is another one once the interest in this account has changed, as of the events taken last.
+        """Return a version number of the account's interest as of the last events, or 0 if unknown.
 
-        0 is unknown. Nobody waits for the answer; one account can be followed, from the first question on.
+        This does not block. Only the most recently queried account is tracked.
         """
         return self._engine.interest_stamp(account)
 
-    def wanted(self, account: int, subjects: Sequence[bytes]) -> tuple[int, list[bool]]:
-        """The stamp as of now, and for each subject whether anybody else would get what is published on it in this account.
+    def has_interest(self, account: int, subjects: Sequence[bytes]) -> tuple[int, list[bool]]:
+        """Return the current interest stamp and whether each subject has other subscribers in the account.
 
-        With a stamp of 0 the answers hold for the moment only.
+        If the stamp is 0, the results must not be cached.
         """
-        return self._engine.wanted(account, subjects)
+        return self._engine.has_interest(account, subjects)
 
 
-class Forwarding(EngineControl):
-    """The engine of one router. Owns the forwarding thread and every socket given to it.
+class ForwardingEngine(EngineControl):
+    """A router's engine. It owns the forwarding thread and all sockets handed over to it.
 
-    With `crew` so many threads more read and write for the forwarding thread (ADR-0011).
+    `io_threads` additional threads perform reads and writes for the forwarding thread (ADR-0011).
     """
 
     __slots__ = ()
 
     _engine: _native.Engine
 
-    def __init__(self, limits: dict[str, object], *, seed: int, crew: int) -> None:
-        self._engine = _native.Engine(limits, seed, crew)
+    def __init__(self, limits: dict[str, object], *, seed: int, io_threads: int) -> None:
+        self._engine = _native.Engine(limits, seed, io_threads)
 
     @property
     def native(self) -> _native.Engine:
-        """The engine itself, for what works beside it in this package."""
+        """The native engine, for use within this package."""
         return self._engine
 
     @property
     def views(self) -> ForwardingViews:
-        """What there is, also beside this router."""
+        """Monitoring queries, including those about server connections."""
         return ForwardingViews(self._engine)
 
     @property
     def events_fd(self) -> int:
-        """Readable when there are events."""
+        """A descriptor that is readable while events are pending."""
         return self._engine.events_fd()
 
     def adopt(
@@ -149,84 +152,88 @@ class Forwarding(EngineControl):
         fd: int,
         handover: Handover,
         *,
-        greeting: bytes = b"",
+        initial_output: bytes = b"",
         received: bytes = b"",
-        websocket: WebsocketLayer | None = None,
+        websocket: WebsocketParams | None = None,
         framing: WebsocketSession | None = None,
         tls: TlsSession | None = None,
         s2: S2Session | None = None,
     ) -> None:
-        """Gives a connected socket away. `greeting` is sent first; `received` was read from the socket already.
+        """Hand a connected socket over. `initial_output` is sent first; `received` was already read from the socket.
 
-        The engine takes the sessions out of `framing` (or makes one of `websocket`), `tls` and `s2`, with what waits in
-        them; the objects are of no use afterwards.
+        The engine takes the sessions in `framing`, `tls` and `s2` with their buffered data, which leaves those objects
+        unusable. Without `framing`, it creates a session from `websocket` if given.
         """
-        agreed = None if websocket is None else websocket.agreed
-        self._engine.adopt(fd, handover.as_mapping(), greeting, received, agreed, framing, tls, s2)
+        options = None if websocket is None else websocket.native_options
+        self._engine.adopt(fd, handover.as_mapping(), initial_output, received, options, framing, tls, s2)
 
-    def name_account(self, number: int, name: str, *, system: bool, slot: int | None) -> None:
-        """Tells by which name other servers know an account, and whether they hear what we ourselves want in it.
+    def register_account(self, number: int, name: str, *, system: bool, slot: int | None) -> None:
+        """Set an account's name on server connections. With `system`, internal subscriptions are propagated too.
 
-        `slot` is its place in the pool of connections to each of them, None when it has one of its own.
+        `slot` is the account's route pool slot, or None if it has a dedicated route.
         """
-        self._engine.name_account(number, name.translate(_ESCAPES).encode(), system, slot)
+        self._engine.register_account(number, name.translate(_ESCAPES).encode(), system, slot)
 
     def unsubscribe(self, tag: int) -> None:
-        """Ends the subscription with this tag, if there is one."""
+        """Remove the internal subscription with this tag, if any."""
         self._engine.unsubscribe(tag)
 
     def skip_cids(self, count: int) -> None:
-        """Skips client ids, so that the routers of one node use disjoint ranges."""
+        """Skip client IDs, so that the routers of one node use disjoint ranges."""
         self._engine.skip_cids(count)
 
-    def name_gateway(self, *, info: bytes, reply_start: bytes) -> None:
-        """What this server says to other clusters: the start of an INFO with a command, and of reply subjects."""
-        self._engine.name_gateway(info, reply_start)
+    def set_gateway_identity(self, *, info: bytes, reply_prefix: bytes) -> None:
+        """Set the prefixes of gateway INFO commands and gateway reply subjects."""
+        self._engine.set_gateway_identity(info, reply_prefix)
 
-    def switch_account(self, cid: int, account: bytes, *, complete: bool) -> None:
-        """A server of another cluster starts to tell all that it wants of an account, or has told it."""
-        self._engine.switch_account(cid, account, complete)
+    def switch_interest_mode(self, cid: int, account: bytes, *, complete: bool) -> None:
+        """Start or complete a gateway's switch to interest-only mode for an account."""
+        self._engine.switch_interest_mode(cid, account, complete)
 
-    def tell_peer(self, cid: int, line: bytes) -> None:
-        """Sends a protocol line to another server."""
-        self._engine.tell_peer(cid, line)
+    def send_to_peer(self, cid: int, line: bytes) -> None:
+        """Send a protocol line to another server."""
+        self._engine.send_to_peer(cid, line)
 
-    def forget_interest(self, cid: int, account: str) -> None:
-        """Forgets what another server told over this connection that it wants in an account."""
-        self._engine.forget_interest(cid, account.encode())
+    def remove_remote_interest(self, cid: int, account: str) -> None:
+        """Remove the interest that a remote server registered in an account over this connection."""
+        self._engine.remove_remote_interest(cid, account.encode())
 
-    def set_watch(self, cid: int, *, ping_interval_ns: int, watch: Watch) -> None:
-        """Changes how a connection is watched."""
-        self._engine.set_watch(cid, ping_interval_ns, watch.as_members())
+    def set_timeouts(self, cid: int, *, ping_interval_ns: int, overrides: TimeoutOverrides) -> None:
+        """Change a connection's ping and write timeout settings."""
+        self._engine.set_timeouts(cid, ping_interval_ns, overrides.as_tuple())
 
-    def agree_anew(self, cid: int, permit: Permit | None) -> None:
-        """Changes what may go to and from another server: both sides want what they now may, and nothing else."""
-        self._engine.agree_anew(cid, permit)
+    def set_peer_permissions(self, cid: int, permissions: CompiledPermissions | None) -> None:
+        """Replace a server connection's permissions and adjust the interest in both directions to match."""
+        self._engine.set_peer_permissions(cid, permissions)
 
-    def tell_again(self, cid: int) -> None:
-        """Tells another server again what is wanted of it, some of which it may have ignored."""
-        self._engine.tell_again(cid)
+    def resend_interest(self, cid: int) -> None:
+        """Resend the local interest to a remote server, which may have ignored part of it."""
+        self._engine.resend_interest(cid)
 
     def set_compression(self, cids: Sequence[int], mode: str, thresholds_ns: Sequence[int]) -> None:
-        """Changes how connections are compressed that are: `mode` is one of S2."""
+        """Change the S2 mode of connections that are already compressed."""
         self._engine.set_compression(cids, mode, thresholds_ns)
 
-    def proceed(self, cid: int) -> None:
-        """Goes on with the connection of another server, whose INFO (a `peer` event) was read."""
-        self._engine.proceed(cid)
+    def resume_peer(self, cid: int) -> None:
+        """Resume a server connection after handling its INFO (a `peer` event)."""
+        self._engine.resume_peer(cid)
 
-    def open_door(self, fd: int, door: Door) -> None:
-        """Has the engine accept connections from a listening socket, which it owns from now on."""
-        self._engine.open_door(fd, door.number, door.welcome.as_mapping(), door.info, door.nonce)
+    def add_listener(self, fd: int, listener: EngineListener) -> None:
+        """Pass ownership of a listening socket to the engine, which then accepts from it."""
+        self._engine.add_listener(
+            fd, listener.number, listener.initial_handover.as_mapping(), listener.info, listener.nonce
+        )
 
-    def change_door(self, door: Door) -> None:
-        """Changes how the door with this number treats newcomers."""
-        self._engine.change_door(door.number, door.welcome.as_mapping(), door.info, door.nonce)
+    def update_listener(self, listener: EngineListener) -> None:
+        """Replace the configuration of the listener with the same ID."""
+        self._engine.update_listener(
+            listener.number, listener.initial_handover.as_mapping(), listener.info, listener.nonce
+        )
 
-    def close_doors(self) -> None:
-        """Accepts nobody any more through any door; their sockets are closed."""
-        self._engine.close_doors()
+    def close_listeners(self) -> None:
+        """Close all listening sockets."""
+        self._engine.close_listeners()
 
     def stop(self) -> None:
-        """Ends the forwarding thread; every socket is closed."""
+        """Stop the forwarding thread and close all sockets."""
         self._engine.stop()

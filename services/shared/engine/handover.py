@@ -1,4 +1,4 @@
-"""How connections come to the engine: handed over by the control plane, or accepted by itself through a door."""
+"""Settings for connections that are handed over to the engine or accepted by its own listeners."""
 
 from __future__ import annotations
 
@@ -6,61 +6,63 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec import Struct
 
-from services.shared.engine.rules import Permit
+from services.shared.engine.rules import CompiledPermissions
 
 ConnectionKind: TypeAlias = Literal[
     "client", "link", "route", "jetstream", "router", "sibling", "leaf_below", "leaf_above", "gateway_out", "gateway_in"
 ]
 
 
-class OpenRule(Struct, frozen=True, kw_only=True):
-    """Lets the engine settle a plain CONNECT by itself where nobody has to say who they are.
+class NoAuthRule(Struct, frozen=True, kw_only=True):
+    """Lets the engine accept a plain CONNECT by itself when no authentication is required.
 
-    `info` are the halves of the INFO after the first PONG; `about` are JSON members of the note, the same for everybody.
+    `info` holds the two halves of the INFO sent after the first PONG. `metadata` holds the JSON fields that all such
+    connections share.
     """
 
     info: tuple[bytes, bytes]
-    about: bytes
+    metadata: bytes
     headers: bool
 
 
-class Watch(Struct, frozen=True, kw_only=True):
-    """What holds for one connection in place of the limits for all: None is as for all.
+class TimeoutOverrides(Struct, frozen=True, kw_only=True):
+    """Per-connection overrides of the ping and write timeout settings. None keeps the global setting.
 
-    `write_deadline` is in nanoseconds, and for people. With `write_retry` a receiver that is late stays if it has taken
-    anything; as for all means that clients may be cut and others stay.
+    `write_deadline` is `(nanoseconds, display text)`. With `write_retry`, a receiver that misses the deadline stays
+    connected if it made any progress. By default clients may be disconnected and servers are retried.
     """
 
     ping_max: int | None = None
     write_deadline: tuple[int, str] | None = None
     write_retry: bool | None = None
 
-    def as_members(self) -> tuple[int | None, tuple[int, str] | None, bool | None]:
-        """The members in the native module's order."""
+    def as_tuple(self) -> tuple[int | None, tuple[int, str] | None, bool | None]:
+        """Return the fields in the order that the native module expects."""
         return self.ping_max, self.write_deadline, self.write_retry
 
 
-WATCHED_AS_ALL: Final = Watch()
+DEFAULT_TIMEOUTS: Final = TimeoutOverrides()
 
 
 class Handover(Struct, frozen=True, kw_only=True):
-    """A connection as it is given to the engine; see `Admission` in `engine/core/src/conn.rs` for each member.
+    """The settings with which a connection is handed over to the engine.
 
-    `connect_within_ns` of None means that the connection is admitted; otherwise nothing but CONNECT is accepted, within
-    that time (0: without limit); with `silent_ok` another first frame becomes a `connect` event with empty arguments.
-    `client_info` is what services of other accounts may know (`services/router/client_info.py`), None where none may.
-    `kind` is what the other end is (`Kind` in `engine/core/src/conn.rs`): a `client`; a `link` is another process of this
-    node, which is neither counted nor shown; a `route` another server of the cluster, whose handshake is over; `jetstream`,
-    `router` and `sibling` are role links that speak route frames; a `leaf_below` a
-    leaf node, a `leaf_above` a hub. A route is told of all accounts, with `pool_slot` of those with this slot, with
-    `one_account` of its own account only. `leaf` is the cluster of a leaf node or hub, and whether other leaf nodes'
-    interest is kept from it. `origins` is what a route's server understands of lines on behalf of leaf nodes (`Origins`).
-    `jetstream` and `natsfleet` describe the server at the other end of a route.
+    If `connect_within_ns` is None, the connection is already authenticated. Otherwise only CONNECT is accepted, within
+    that time (0 for no limit). With `silent_ok`, any other first frame raises a `connect` event with empty arguments.
+    `client_info` is shared with imported services, unless it is None.
+
+    `kind` is the type of peer. A `link` is another process of this node and is hidden from monitoring. A `route` has
+    completed its handshake. `jetstream`, `router` and `sibling` are role links that use the route protocol.
+    `leaf_below` is a leafnode and `leaf_above` is a hub.
+
+    A route carries all accounts, only those in `pool_slot`, or with `one_account` only its own. `origins` says which
+    leafnode origin extensions the remote server supports; `jetstream` and `natsfleet` also describe that server. `leaf`
+    is the cluster name of a leafnode or hub, and whether it is isolated from other leafnodes' interest.
     """
 
     cid: int
     account: int
-    permit: Permit | None
+    permit: CompiledPermissions | None
     verbose: bool
     pedantic: bool
     echo: bool
@@ -75,7 +77,7 @@ class Handover(Struct, frozen=True, kw_only=True):
     connect_within_ns: int | None
     client_info: tuple[bytes, bytes, bytes] | None = None
     silent_ok: bool = False
-    open_rule: OpenRule | None = None
+    open_rule: NoAuthRule | None = None
     leaf: tuple[bytes, bool] = (b"", False)
     origins: tuple[bool, bool, bool] = (False, False, False)
     kind: ConnectionKind = "client"
@@ -85,38 +87,38 @@ class Handover(Struct, frozen=True, kw_only=True):
     interest_only: bool = False
     jetstream: bool = False
     natsfleet: bool = False
-    watch: Watch = WATCHED_AS_ALL
+    watch: TimeoutOverrides = DEFAULT_TIMEOUTS
 
     def as_mapping(self) -> dict[str, object]:
-        """The members by name, as the native module wants them."""
-        members = {name: getattr(self, name) for name in _HANDOVER_MEMBERS}
+        """Return the fields as the mapping that the native module expects."""
+        values = {name: getattr(self, name) for name in _HANDOVER_FIELDS}
         rule = self.open_rule
-        members["watch"] = self.watch.as_members()
-        members["open_rule"] = None if rule is None else (*rule.info, rule.about, rule.headers)
-        return members
+        values["watch"] = self.watch.as_tuple()
+        values["open_rule"] = None if rule is None else (*rule.info, rule.metadata, rule.headers)
+        return values
 
 
-_HANDOVER_MEMBERS: Final = Handover.__struct_fields__
+_HANDOVER_FIELDS: Final = Handover.__struct_fields__
 
 
-class Arrival(Struct, frozen=True, array_like=True):
-    """How a connection came in through a door of the engine. `at_ns` is wall-clock time."""
+class AcceptInfo(Struct, frozen=True, array_like=True):
+    """Details of a connection accepted by an engine listener. `at_ns` is wall-clock time."""
 
-    door: int
+    listener: int
     ip: str
     port: int
     nonce: bytes
     at_ns: int
 
 
-class Door(Struct, frozen=True, kw_only=True):
-    """How the engine treats those who come through a listening socket that it accepts from by itself.
+class EngineListener(Struct, frozen=True, kw_only=True):
+    """Configuration of a listener that the engine accepts from directly.
 
-    `welcome` is what they may do before their CONNECT (its client id is filled in); `info` are the two halves of the INFO
-    that greets them, around client id, address and, with `nonce`, the challenge.
+    `initial_handover` applies until CONNECT, with the client ID filled in. `info` is the INFO line, split where the
+    client ID, the address and the optional nonce are inserted.
     """
 
     number: int
-    welcome: Handover
+    initial_handover: Handover
     info: tuple[bytes, bytes]
     nonce: bool

@@ -1,4 +1,4 @@
-"""What lies between a socket and the protocol on a connection to another server: sessions of TLS, S2 and WebSocket."""
+"""The TLS, S2 and WebSocket layers between a socket and the NATS protocol."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ LEAF_MESSAGE_BYTES_MAX: Final = 128 << 20
 """The largest inflated WebSocket message on a leafnode connection: nats-server puts all pending output into one."""
 
 
-class WebsocketLayer(Struct, frozen=True, kw_only=True):
-    """What the HTTP upgrade agreed. `frame_bytes_max` of None does not split output."""
+class WebsocketParams(Struct, frozen=True, kw_only=True):
+    """Parameters negotiated in the HTTP upgrade. If `frame_bytes_max` is None, output is not fragmented."""
 
     compress: bool
     masked_input: bool
@@ -28,17 +28,21 @@ class WebsocketLayer(Struct, frozen=True, kw_only=True):
     message_bytes_max: int
 
     @property
-    def agreed(self) -> tuple[bool, bool, int | None, bool, int]:
-        """The same, as the native module wants it."""
+    def native_options(self) -> tuple[bool, bool, int | None, bool, int]:
+        """The fields in the order that the native module expects."""
         return (
-            self.compress, self.masked_input, self.frame_bytes_max, self.fragment_compressed, self.message_bytes_max
-        )  # fmt: skip
+            self.compress,
+            self.masked_input,
+            self.frame_bytes_max,
+            self.fragment_compressed,
+            self.message_bytes_max,
+        )
 
 
 class Layers(Struct, frozen=True, kw_only=True):
-    """The sessions that a handshake agreed (`runtime.layered_stream`); the engine takes what is in them.
+    """The sessions negotiated in a handshake, which the engine takes over.
 
-    `received` was read from the socket already, where there are no sessions that keep it.
+    `received` holds bytes already read from the socket when no session buffers them.
     """
 
     received: bytes = b""

@@ -1,8 +1,7 @@
-"""The engine without a thread or sockets: the second entrance, for connections that Python keeps.
+"""The engine without a thread or sockets, for connections that Python owns.
 
-Links in memory (simulation) and protocols that are spoken in Python feed bytes in and take bytes out; matching, limits
-and deadlines are the engine's, and the dialogue of a connection is byte for byte that of a socket. Time passes only in
-`tick`. Not for more than one thread at a time.
+Simulated links and protocols implemented in Python feed input and take output. Matching, limits, deadlines and the
+bytes exchanged are the same as on a socket. Time advances only in `tick`. Not thread-safe.
 """
 
 from __future__ import annotations
@@ -13,35 +12,35 @@ from msgspec import Struct
 
 from services.shared.engine import _native
 from services.shared.engine.forwarding import EngineControl
-from services.shared.engine.handover import Arrival, Handover
+from services.shared.engine.handover import AcceptInfo, Handover
 from services.shared.wire.close_reasons import CloseReason
 
 
-class Fate(StrEnum):
-    """What became of input: see `Fate` in `engine/drive/src/manual.rs`."""
+class FeedStatus(StrEnum):
+    """The state of a connection after feeding input; see `FeedStatus` in `engine/drive/src/manual.rs`."""
 
     PROCESSED = "processed"
-    RESTS = "rests"
-    WAITS = "waits"
-    GONE = "gone"
+    STALLED = "rests"
+    AWAITING_AUTH = "waits"
+    CLOSED = "gone"
 
 
-class Fed(Struct, frozen=True):
-    """What became of input; with `RESTS` the publisher should be quiet until `until_ns`."""
+class FeedResult(Struct, frozen=True):
+    """The result of `feed`. With `STALLED`, the publisher should pause until `until_ns`."""
 
-    fate: Fate
+    status: FeedStatus
     until_ns: int
 
 
 class Output(Struct, frozen=True):
-    """The next bytes for a peer; `ended` when nothing follows, ever."""
+    """The next bytes for a peer. `ended` means that the connection is closed and no more follow."""
 
     data: bytes
     ended: bool
 
 
-class ManualForwarding(EngineControl):
-    """An engine whose connections are fed and emptied by calls. Two with the same seed do the same."""
+class ManualEngine(EngineControl):
+    """An engine whose I/O and clock are supplied by the caller. Deterministic for a given seed."""
 
     __slots__ = ()
 
@@ -52,38 +51,38 @@ class ManualForwarding(EngineControl):
 
     @property
     def now_ns(self) -> int:
-        """The time that was last told; 1 at first."""
+        """The time last set by `tick`, initially 1."""
         return self._engine.now_ns()
 
     @property
     def next_due_ns(self) -> int | None:
-        """When `tick` has something to do next."""
+        """The time of the next timer."""
         return self._engine.next_due_ns()
 
     def tick(self, now_ns: int) -> None:
-        """Lets time pass: pings, deadlines, the end of rests."""
+        """Advance the clock and fire due pings, deadlines and stall timers."""
         self._engine.tick(now_ns)
 
-    def open(self, handover: Handover, *, greeting: bytes = b"", arrival: Arrival | None = None) -> int:
-        """Takes a connection on and returns its client id. With `arrival` it counts as one that came through a door."""
-        came_in = None
-        if arrival is not None:
-            came_in = (arrival.door, arrival.ip, arrival.port, arrival.nonce, arrival.at_ns)
-        return self._engine.open(handover.as_mapping(), greeting, came_in)
+    def open(self, handover: Handover, *, initial_output: bytes = b"", accept_info: AcceptInfo | None = None) -> int:
+        """Open a connection and return its client ID. With `accept_info`, treat it as accepted by a listener."""
+        accepted = None
+        if accept_info is not None:
+            accepted = (accept_info.listener, accept_info.ip, accept_info.port, accept_info.nonce, accept_info.at_ns)
+        return self._engine.open(handover.as_mapping(), initial_output, accepted)
 
-    def feed(self, cid: int, data: bytes) -> Fed:
-        """Input of a connection, in any pieces. What cannot be processed yet is kept, so stop feeding until it is."""
-        fate, until_ns = self._engine.feed(cid, data)
-        return Fed(Fate(fate), until_ns)
+    def feed(self, cid: int, data: bytes) -> FeedResult:
+        """Feed input, split at any byte. A paused connection buffers it, so stop feeding until it resumes."""
+        status, until_ns = self._engine.feed(cid, data)
+        return FeedResult(FeedStatus(status), until_ns)
 
     def take_output(self, cid: int, *, at_most: int | None = None) -> Output:
-        """Takes output of a connection. What is left waits as before a full socket, under the same limits."""
+        """Take a connection's output. The remainder counts as blocked on a full socket, under the same limits."""
         return Output(*self._engine.take_output(cid, at_most))
 
     def ready(self) -> list[int]:
-        """Connections that have output, or have ended, since they were last emptied."""
+        """Return the connections that have output or have closed since they were last drained."""
         return self._engine.ready()
 
-    def lost(self, cid: int, reason: CloseReason = CloseReason.CLIENT_CLOSED, *, detail: str = "") -> None:
-        """The peer of a connection went away."""
-        self._engine.lost(cid, reason, detail)
+    def connection_lost(self, cid: int, reason: CloseReason = CloseReason.CLIENT_CLOSED, *, detail: str = "") -> None:
+        """Report that the peer disconnected."""
+        self._engine.connection_lost(cid, reason, detail)

@@ -1,4 +1,4 @@
-"""The store of a stopped node, read without changing it (`engine/drive/src/streams/offline.rs`)."""
+"""Read-only access to the store of a stopped node."""
 
 from services.shared.engine._native import OfflineStore
 

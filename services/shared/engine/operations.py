@@ -1,4 +1,4 @@
-"""Operations and incidents about health and recovery (`engine/drive/src/streams/operations.rs`)."""
+"""Health and recovery operations and incidents (`engine/drive/src/streams/operations.rs`)."""
 
 from __future__ import annotations
 
@@ -10,35 +10,35 @@ _EPOCH_SHIFT: Final = 32
 
 
 def epoch(term: int) -> int:
-    """How many recoveries from a lost quorum were begun before a Raft term."""
+    """Return the number of quorum-loss recoveries started before a Raft term."""
     return term >> _EPOCH_SHIFT
 
 
 class Operation(msgspec.Struct, tag=True, frozen=True):
-    """Sent as JSON, tagged with the name of its class."""
+    """Base class of operations, which are sent as JSON tagged with the class name."""
 
 
 class Assign(Operation, frozen=True):
-    """These nodes have, or are to get, a copy of the stream. A recovery waits for all of them."""
+    """Set the nodes assigned to a stream. Recovery waits for all of them."""
 
     group: int
     nodes: tuple[int, ...]
 
 
 class SetRemoved(Operation, frozen=True):
-    """The operator has removed these nodes. A recovery does not wait for them."""
+    """Set the nodes that the operator has removed. Recovery does not wait for them."""
 
     nodes: tuple[int, ...]
 
 
 class SetMetaId(Operation, frozen=True):
-    """Raft packets of other meta groups are ignored from now on."""
+    """Set the meta group ID. Raft packets with a different ID are ignored."""
 
     meta_id: int
 
 
 class Rescue(Operation, frozen=True):
-    """For a while the group may recover as soon as `quorum` of its nodes answer."""
+    """For `for_ns`, allow the group to recover as soon as `quorum` of its nodes respond."""
 
     group: int
     quorum: int
@@ -46,30 +46,30 @@ class Rescue(Operation, frozen=True):
 
 
 class Quarantine(Operation, frozen=True):
-    """Moves this node's copy of a stream to quarantine, if it holds messages. The stream is to be removed afterwards."""
+    """Quarantine the local replica of a stream if it holds messages. The caller must then remove the stream."""
 
     group: int
     reason: str
 
 
 class LeaveMeta(Operation, frozen=True):
-    """Drops this node's replica of the meta group."""
+    """Drop this node's replica of the meta group."""
 
 
 class Inspect(Operation, frozen=True):
-    """Answers with the unhealthy replicas by group: `no_leader`, `not_voter`, `behind` or `damaged`."""
+    """List the unhealthy replicas by group: `no_leader`, `not_voter`, `behind` or `damaged`."""
 
 
 class Counters(Operation, frozen=True):
-    """Answers with the messages, bytes and consumers of each open stream, by group."""
+    """Get the message, byte and consumer counts of each open stream, by group."""
 
 
 class Status(Operation, frozen=True):
-    """Answers with the Raft state of every replica, by group, and with figures of the disk."""
+    """Get the Raft state of every replica, by group, and disk statistics."""
 
 
 class Incident(msgspec.Struct, frozen=True):
-    """What happened to this node's replica of a group. `last` and `index` are Raft indexes."""
+    """A health or recovery event in a local replica. `last` and `index` are Raft indexes."""
 
     what: Literal["recovered", "diverged", "quarantined", "replicas_differ", "unknown_format", "checkpoint_wanted"]
     last: int = 0

@@ -1,4 +1,4 @@
-"""What the engine goes by, compiled: permissions, subject mappings and imports."""
+"""Compilation of permissions, subject mappings and imports for the engine."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ if TYPE_CHECKING:
     from services.shared.config.options.mappings import SubjectMapping
     from services.shared.identity.permissions import Permissions, SubjectPermission
 
-Permit: TypeAlias = _native.Permit
+CompiledPermissions: TypeAlias = _native.CompiledPermissions
 Mappings: TypeAlias = _native.Mappings
 Imports: TypeAlias = _native.Imports
 
 
-def compile_permit(permissions: Permissions) -> Permit:
-    """Compiles permissions; raises ValueError with the reference's text for a subject that is none."""
+def compile_permissions(permissions: Permissions) -> CompiledPermissions:
+    """Compile permissions. Raise ValueError with nats-server's message for an invalid subject."""
     publish, subscribe, responses = permissions.publish, permissions.subscribe, permissions.responses
-    return _native.Permit(
+    return _native.CompiledPermissions(
         publish_allow=_allow(publish),
         publish_deny=_deny(publish),
         subscribe_allow=_allow(subscribe),
@@ -29,14 +29,17 @@ def compile_permit(permissions: Permissions) -> Permit:
 
 
 def is_reserved_subject(subject: str, *, system: bool) -> bool:
-    """Whether only servers may publish to it, whatever the permissions of a client say; `system` is its account."""
+    """Return whether only servers may publish to `subject`.
+
+    `system` says whether the client is in the system account.
+    """
     return _native.is_reserved_subject(subject.encode(), system)
 
 
 def compile_mappings(mappings: Sequence[SubjectMapping], *, cluster: str) -> Mappings | None:
-    """Compiles an account's mappings for a server of `cluster`; raises ValueError with the reference's text.
+    """Compile an account's mappings for a server in `cluster`, or return None if there are none.
 
-    No mappings at all are None.
+    Raise ValueError with nats-server's message for an invalid mapping.
     """
     if not mappings:
         return None
@@ -51,14 +54,17 @@ def compile_mappings(mappings: Sequence[SubjectMapping], *, cluster: str) -> Map
 
 
 def compile_imports(
-    *, name: bytes, server: bytes, streams: Sequence[tuple[int, bytes, bytes, bool]],
+    *,
+    name: bytes,
+    server: bytes,
+    streams: Sequence[tuple[int, bytes, bytes, bool]],
     services: Sequence[tuple[int, bytes, bytes, bool, int, bool, tuple[bytes, int | None] | None, bool]],
-) -> Imports:  # fmt: skip
-    """Compiles what an account imports; raises ValueError when subjects do not fit together.
+) -> Imports:
+    """Compile an account's imports. Raise ValueError if an import's subjects are incompatible.
 
-    `streams` are `(exporter, subject, to, allow_trace)`, `services` are `(exporter, subject, to, streamed, threshold_ns,
-    share, latency, allow_trace)`, where latency is `(results, percentage)`, or None; `name` of the account and of the
-    `server` are JSON.
+    `streams` are `(exporter, subject, to, allow_trace)`. `services` are `(exporter, subject, to, streamed,
+    threshold_ns, share, latency, allow_trace)`, where latency is `(results, percentage)` or None. `name` (the account)
+    and `server` are JSON strings.
     """
     return _native.Imports(name, server, streams, services)
 

@@ -1,4 +1,4 @@
-"""Samples of what every thread of this process runs (`engine/profile`)."""
+"""Native stack sampling of all threads (`engine/profile`)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ from typing import TypeAlias
 
 from services.shared.engine import _native
 
-Sampling: TypeAlias = _native.Profile
-"""Takes samples from its creation on; with `True` a single one of each thread. Raises RuntimeError when one is open."""
+NativeSampler: TypeAlias = _native.Profile
+"""Starts sampling when created; with `True`, samples each thread once.
+
+Raises RuntimeError if one is already running.
+"""
 
 
-def next_turn() -> int:
-    """What Python does now belongs to the samples of the main thread that have this number: those since the last call."""
-    return _native.profile_turn()
+def next_tick() -> int:
+    """Return the tick of the main thread's samples since the last call, to link them to the current Python stack."""
+    return _native.profile_tick()

@@ -99,8 +99,16 @@ class WalStatusChanged(_Tagged, frozen=True, tag="failed"):
 
 
 StreamEvent: TypeAlias = (
-    RequestCompleted | ArchiveChunk | StreamNotification | MetaEntryCommitted | MetaSnapshotReceived | RoleChanged
-    | MembershipChanged | IncidentReported | StorageWarning | WalStatusChanged
+    RequestCompleted
+    | ArchiveChunk
+    | StreamNotification
+    | MetaEntryCommitted
+    | MetaSnapshotReceived
+    | RoleChanged
+    | MembershipChanged
+    | IncidentReported
+    | StorageWarning
+    | WalStatusChanged
 )
 
 _TYPES: Final[dict[object, type[StreamEvent]]] = {kind.__struct_config__.tag: kind for kind in get_args(StreamEvent)}

@@ -1,6 +1,6 @@
-"""The streams that a process keeps, as its control plane uses them: orders and questions down, events up.
+"""The control plane's interface to the stream worker.
 
-Every method returns at once. What is answered comes as an event with the ticket that it was asked with.
+Commands and queries return immediately. Each response arrives as an event with the request's ID.
 """
 
 from __future__ import annotations
@@ -12,34 +12,34 @@ import msgspec
 from msgspec import Struct
 
 from services.shared.engine import _native
-from services.shared.engine.forwarding import Forwarding
+from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.operations import Operation
 from services.shared.engine.stream_events import StreamEvent, decode_stream_event
 
 GROUP_BITS: Final = 4
-"""A tag is the number of a group, and in so many low bits what the subscription is for."""
+"""A subscription tag is a group ID shifted left by this many bits, with the subscription type in the low bits."""
 PUBLISH: Final = 0
 ACK: Final = 1
 PULL: Final = 2
 FLOW: Final = 3
 DIRECT_GET: Final = 4
 PACKET: Final = 7
-"""Packets of other nodes: the tag as it is, without a group."""
-COPY: Final = 8
+"""Tag for Raft packets from other nodes. It carries no group ID."""
+SOURCED: Final = 8
 
 CONTROL_PLANE_WATCH: Final = 1 << 63
-"""Set in the id of a watch whose reports come as `interest` events of the engine."""
+"""Flag in a watch ID that makes the engine report changes as `interest` events."""
 META: Final = 0
-"""The group of the control plane."""
+"""Group ID of the meta group."""
 
-Peer: TypeAlias = tuple[int, int]
-"""A node's number and its life, which is another one when its log was lost or damaged."""
+PeerId: TypeAlias = tuple[int, int]
+"""A node ID and its storage epoch. The epoch changes when the node's WAL is lost or corrupted."""
 
 
-class Who(Struct, frozen=True, kw_only=True):
-    """Who a stream is, as long as this process runs (`Setup` in `engine/streams`).
+class StreamIdentity(Struct, frozen=True, kw_only=True):
+    """A stream's fixed parameters for the lifetime of this process.
 
-    `origin` no other start of a process has; `ack_account` is the account's hash where acknowledgements name it.
+    `origin` is unique to this process start. `ack_account` is the account hash, for ack subjects that include it.
     """
 
     name: str
@@ -52,21 +52,21 @@ class Who(Struct, frozen=True, kw_only=True):
     payload_bytes_max: int
 
 
-class Room(Struct, frozen=True, kw_only=True):
-    """How much may wait for being stored: bytes, and messages. None is the engine's own limit."""
+class BacklogLimits(Struct, frozen=True, kw_only=True):
+    """Limits on messages waiting to be stored. None selects the engine's default."""
 
     bytes_max: int | None = None
     messages_max: int | None = None
 
-    def as_members(self) -> tuple[int | None, int | None]:
-        """The members in the native module's order."""
+    def as_tuple(self) -> tuple[int | None, int | None]:
+        """Return the fields in the order that the native module expects."""
         return self.bytes_max, self.messages_max
 
 
-_WHO_MEMBERS: Final = Who.__struct_fields__
+_IDENTITY_FIELDS: Final = StreamIdentity.__struct_fields__
 
 
-class StreamThread:
+class StreamWorker:
     """The thread that owns the WAL and all streams and consumers. Its events are in `stream_events`.
 
     `node` is this node's number in its Raft groups. `keys` lists (ID, cipher, secret); new files use the last one.
@@ -76,161 +76,179 @@ class StreamThread:
 
     def __init__(
         self,
-        engine: Forwarding,
+        engine: ForwardingEngine,
         *,
         directory: str,
         sync_interval_ns: int,
         node: int,
         system_account: int,
         raft_prefix: str,
-        room: Room,
+        backlog_limits: BacklogLimits,
         keys: Sequence[tuple[int, str, bytes]] = (),
     ) -> None:
         self._engine = engine.native
         self._streams = _native.Streams(
-            self._engine, directory, sync_interval_ns, node, (system_account, raft_prefix), room.as_members(), keys
-        )  # fmt: skip
+            self._engine,
+            directory,
+            sync_interval_ns,
+            node,
+            (system_account, raft_prefix),
+            backlog_limits.as_tuple(),
+            keys,
+        )
 
     @property
-    def me(self) -> Peer:
-        """What this node is called in groups that are made."""
-        return self._streams.me
+    def peer_id(self) -> PeerId:
+        """The peer ID that this node uses in new groups."""
+        return self._streams.peer_id
 
     @property
-    def knows_meta(self) -> bool:
-        """Whether the log had the group of the control plane at the start."""
-        return self._streams.knows_meta
+    def has_meta_group(self) -> bool:
+        """Whether the WAL contained the meta group at startup."""
+        return self._streams.has_meta_group
 
     @property
     def groups(self) -> Sequence[int]:
-        """The groups of streams of which this node had something at the start: some may have been deleted meanwhile."""
+        """The stream groups that had local data at startup. Some may since have been deleted."""
         return self._streams.groups
 
     @property
     def events_fd(self) -> int:
-        """Readable when there are events."""
+        """A descriptor that is readable while events are pending."""
         return self._streams.events_fd()
 
     def events(self, *, at_most: int) -> list[StreamEvent]:
-        """Takes events."""
+        """Take pending events."""
         return [decode_stream_event(raw) for raw in self._streams.events(at_most)]
 
-    def open_stream(self, who: Who, config: str, ticket: int, *, birth: Sequence[Peer], nodes: Sequence[int]) -> None:
-        """Opens a stream, or makes it with this configuration (JSON).
+    def open_stream(
+        self,
+        identity: StreamIdentity,
+        config: str,
+        request_id: int,
+        *,
+        initial_voters: Sequence[PeerId],
+        nodes: Sequence[int],
+    ) -> None:
+        """Open a stream, or create it with the JSON `config`.
 
-        `birth` is who belonged to its group when it was made, `nodes` who has it now. The answer has its consumers as they
-        were written down; a `role` event follows, and only a leader takes messages and orders.
+        `initial_voters` are the members at group creation and `nodes` the current ones. The response lists the
+        checkpointed consumers, and a `role` event follows. Only the leader accepts messages and commands.
         """
-        self._streams.open_stream({name: getattr(who, name) for name in _WHO_MEMBERS}, config, birth, nodes, ticket)
+        self._streams.open_stream(
+            {name: getattr(identity, name) for name in _IDENTITY_FIELDS}, config, initial_voters, nodes, request_id
+        )
 
-    def remove_stream(self, group: int, ticket: int) -> None:
-        """Removes a stream with everything that it has on this node."""
-        self._streams.remove_stream(group, ticket)
+    def remove_stream(self, group: int, request_id: int) -> None:
+        """Remove a stream and all its local data."""
+        self._streams.remove_stream(group, request_id)
 
-    def order(self, group: int, text: str, ticket: int) -> None:
-        """Orders something of a stream (`Stream::order`); the answer comes when it is committed.
+    def command(self, group: int, text: str, request_id: int) -> None:
+        """Submit a JSON command to a stream. The response is sent on commit.
 
-        Where this node does not lead, or stops leading meanwhile, the answer is that JetStream is unavailable for now.
+        If this node is not the leader or loses leadership, the response is "JetStream system temporarily unavailable".
         """
-        self._streams.order(group, text, ticket)
+        self._streams.command(group, text, request_id)
 
-    def view(self, group: int, question: str, ticket: int) -> None:
-        """Asks a stream something (`Stream::view`)."""
-        self._streams.view(group, question, ticket)
+    def query(self, group: int, query: str, request_id: int) -> None:
+        """Submit a JSON query to a stream."""
+        self._streams.query(group, query, request_id)
 
-    def archive(self, group: int, *, first: int, last: int, at_most: int, ticket: int) -> None:
-        """Asks for messages in the form of a backup, about so many bytes: a `piece` (ticket, where to go on or 0, data)."""
-        self._streams.archive(group, first, last, at_most, ticket)
+    def archive(self, group: int, *, first: int, last: int, at_most: int, request_id: int) -> None:
+        """Request about `at_most` bytes of messages in backup format. The response is a `piece` event."""
+        self._streams.archive(group, first, last, at_most, request_id)
 
-    def restore(self, group: int, entries: bytes, ticket: int) -> None:
-        """Puts messages of a backup into a stream; the answer says how many bytes were whole entries."""
-        self._streams.restore(group, entries, ticket)
+    def restore(self, group: int, entries: bytes, request_id: int) -> None:
+        """Restore messages from a backup. The response gives the number of bytes consumed as complete entries."""
+        self._streams.restore(group, entries, request_id)
 
-    def allow(self, account: int | None, *, memory_bytes: int, file_bytes: int) -> None:
-        """Limits what the streams of an account take all together, or those of all accounts; below 0 for no limit."""
+    def set_limits(self, account: int | None, *, memory_bytes: int, file_bytes: int) -> None:
+        """Set an account's storage limits, or the server's if `account` is None. Negative means unlimited."""
         memory, file = (None if limit < 0 else limit for limit in (memory_bytes, file_bytes))
-        self._streams.allow(account, memory, file)
+        self._streams.set_limits(account, memory, file)
 
-    def change_members(self, group: int, order: int, nodes: Sequence[int]) -> None:
-        """Has a group that this node leads live on these nodes.
+    def change_members(self, group: int, change_id: int, nodes: Sequence[int]) -> None:
+        """Change the members of a group that this node leads.
 
-        Orders of a group are numbered from 1; to repeat one does no harm.
+        Change IDs start at 1 in each group, and repeating a change is harmless.
         """
-        self._streams.change_members(group, order, nodes)
+        self._streams.change_members(group, change_id, nodes)
 
-    def transfer(self, group: int, node: int) -> None:
-        """Has another node lead a group that this one leads; 0 for the one that is most up to date."""
-        self._streams.transfer(group, node)
+    def transfer_leadership(self, group: int, node: int) -> None:
+        """Transfer leadership to `node`, or to the most up-to-date follower if it is 0."""
+        self._streams.transfer_leadership(group, node)
 
-    def operate(self, operation: Operation, ticket: int = 0) -> None:
-        """Carries out an operation about health or recovery."""
-        self._streams.operate(msgspec.json.encode(operation).decode(), ticket)
+    def operate(self, operation: Operation, request_id: int = 0) -> None:
+        """Run a health or recovery operation."""
+        self._streams.operate(msgspec.json.encode(operation).decode(), request_id)
 
-    def group_view(self, group: int, ticket: int) -> None:
-        """Asks how a group looks from here.
+    def group_status(self, group: int, request_id: int) -> None:
+        """Request the local Raft status of a group.
 
-        The answer is `{leader, term, vote, commit, applied, floor, last, last_term, voters, others}`. Entries up to
-        `floor` are not in the log any more. A leader knows the others, each `{node, lag, silent_ns, alive, current}`.
+        The response is `{leader, term, vote, commit, applied, floor, last, last_term, voters, others}`. Entries up to
+        `floor` are compacted. On a leader, `others` lists each follower as `{node, lag, silent_ns, alive, current}`.
         """
-        self._streams.group_view(group, ticket)
+        self._streams.group_status(group, request_id)
 
-    def confirm(self, group: int, ticket: int) -> None:
-        """Asks whether this node still leads a group: `{}` when a majority says so, otherwise it is refused.
+    def confirm_leadership(self, group: int, request_id: int) -> None:
+        """Confirm leadership with a quorum (ReadIndex). The response is `{}` or an error.
 
-        Whoever is cut off from the others leads in its own eyes for a while after they have chosen somebody else.
+        A partitioned node can still consider itself the leader after the others have elected a new one.
         """
-        self._streams.confirm(group, ticket)
+        self._streams.confirm_leadership(group, request_id)
 
     def create_meta(self) -> None:
-        """Makes the group of the control plane, of this node alone. Call `stored` before, if there is a state."""
+        """Bootstrap the meta group with this node as its only voter. Call `meta_stored` first if state exists."""
         self._streams.create_meta()
 
     def join_meta(self, nodes: Sequence[int]) -> None:
-        """Has this node be taken into the group of the control plane, which some of these have. Everything comes again."""
+        """Ask to join the meta group, which is hosted by some of `nodes`, and to receive its state."""
         self._streams.join_meta(nodes)
 
-    def propose(self, entry: bytes, ticket: int) -> None:
-        """Puts an entry of the control plane into the log; it comes back as a `meta` event when it is committed.
+    def propose(self, entry: bytes, request_id: int) -> None:
+        """Propose a meta entry, which is reported as a `meta` event once committed.
 
-        An answer comes only where that may never be, because this node does not lead, or not any more.
+        A response is sent only if the entry may never commit, because this node is not or no longer the leader.
         """
-        self._streams.propose(entry, ticket)
+        self._streams.propose(entry, request_id)
 
-    def stored(self, index: int, state: bytes) -> None:
-        """The control plane has everything up to this entry on disk itself, as `state`.
+    def meta_stored(self, index: int, state: bytes) -> None:
+        """Report that the control plane has persisted `state`, which covers entries up to `index`.
 
-        Entries of a log that is there come from the first call on.
+        The first call starts the replay of entries recovered from the WAL.
         """
-        self._streams.stored(index, state)
+        self._streams.meta_stored(index, state)
 
-    def subscribe(self, wanted: Sequence[tuple[int, str, str, int]]) -> None:
-        """Asks for what is published on subjects: `(account, subject, queue or empty, tag)`.
+    def subscribe(self, subscriptions: Sequence[tuple[int, str, str, int]]) -> None:
+        """Add `(account, subject, queue or empty, tag)` subscriptions.
 
-        Messages go to the group in the tag; those with a tag of more than 32 bits become `deliver` events of the engine.
+        Messages go to the group in the tag. For tags wider than 32 bits they become `deliver` events instead.
         """
         self._engine.subscribe_streams(
-            [(account, subject.encode(), queue.encode() or None, tag) for account, subject, queue, tag in wanted]
+            [(account, subject.encode(), queue.encode() or None, tag) for account, subject, queue, tag in subscriptions]
         )
 
-    def take_back(self, unwanted: Sequence[tuple[int, str, int]]) -> None:
-        """Will soon ask for it no more: what is on its way still comes. To subscribe again calls that off."""
-        self._end(unwanted, soon=True)
+    def drain(self, subscriptions: Sequence[tuple[int, str, int]]) -> None:
+        """Withdraw subscriptions but accept messages in flight. Subscribing again cancels the drain."""
+        self._unsubscribe(subscriptions, drain=True)
 
-    def unsubscribe(self, unwanted: Sequence[tuple[int, str, int]]) -> None:
-        """Asks for it no more: `(account, subject, tag)`."""
-        self._end(unwanted, soon=False)
+    def unsubscribe(self, subscriptions: Sequence[tuple[int, str, int]]) -> None:
+        """Remove `(account, subject, tag)` subscriptions."""
+        self._unsubscribe(subscriptions, drain=False)
 
-    def _end(self, unwanted: Sequence[tuple[int, str, int]], *, soon: bool) -> None:
-        self._engine.unsubscribe_streams([(account, subject.encode(), tag) for account, subject, tag in unwanted], soon)
+    def _unsubscribe(self, subscriptions: Sequence[tuple[int, str, int]], *, drain: bool) -> None:
+        self._engine.unsubscribe_streams(
+            [(account, subject.encode(), tag) for account, subject, tag in subscriptions], drain
+        )
 
     def watch_interest(self, account: int, subject: str, queue: str, watch: int) -> None:
-        """Has the stream of `watch` hear whether somebody listens on a subject, now and whenever that changes."""
+        """Report the current interest in a subject, and later changes, to the stream that `watch` identifies."""
         self._engine.watch_interest(account, subject.encode(), queue.encode() or None, watch)
 
-    def forget_watch(self, watch: int) -> None:
-        """Ends that."""
-        self._engine.forget_watch(watch)
+    def unwatch_interest(self, watch: int) -> None:
+        """Cancel an interest watch."""
+        self._engine.unwatch_interest(watch)
 
     def stop(self) -> None:
-        """Writes everything down and ends the thread."""
+        """Checkpoint all streams and stop the thread."""
         self._streams.stop()

@@ -1,9 +1,9 @@
-"""What the engine sees, as values: connections, subscriptions, accounts and other servers.
+"""Monitoring views of the engine: connections, subscriptions, accounts and remote servers.
 
-Every question waits for the end of the forwarding thread's current batch, which is short.
+Each query blocks briefly, until the forwarding thread finishes its current batch.
 """
 
-# No annotations from the future: each text among those of a named tuple is compiled, two milliseconds at every start.
+# Avoid `from __future__ import annotations`: NamedTuple compiles string annotations, which adds 2 ms to startup.
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -11,15 +11,15 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from services.shared.engine import _native
-from services.shared.engine.handover import Arrival
-from services.shared.engine.prospects import Prospect, Receiver
+from services.shared.engine.explain import Receiver, RoutingOutcome
+from services.shared.engine.handover import AcceptInfo
 
-AT_ONCE_MAX: Final = 32
-"""Connections that are looked at while messages wait; they go on before the next ones are."""
+BATCH_SIZE: Final = 32
+"""Connections per query. Forwarding pauses during a query and resumes between batches."""
 
 
 class Traffic(NamedTuple):
-    """Messages and their bytes, both ways."""
+    """Inbound and outbound message and byte counts."""
 
     in_msgs: int
     in_bytes: int
@@ -28,11 +28,10 @@ class Traffic(NamedTuple):
 
 
 class ConnectionView(NamedTuple):
-    """A connection as the engine sees it now: a tuple, since there may be thousands to look at.
+    """A snapshot of a connection. It is a tuple because a query may return thousands.
 
-    Times are nanoseconds of the engine's clock (`totals()["now_ns"]`).
-
-    `account` is None until a CONNECT was accepted, where one is needed.
+    Times are nanoseconds on the engine's clock (`totals()["now_ns"]`). `account` is None until a required CONNECT is
+    accepted.
     """
 
     cid: int
@@ -44,12 +43,12 @@ class ConnectionView(NamedTuple):
     opened_ns: int
     last_in_ns: int
     rtt_ns: int
-    about: bytes
-    arrival: Arrival | None
+    metadata: bytes
+    accept_info: AcceptInfo | None
 
 
 class SubscriptionView(NamedTuple):
-    """A subscription. `cid` 0 is the control plane; `max` 0 is without end."""
+    """A subscription. A `cid` of 0 is the control plane, and a `max` of 0 means unlimited."""
 
     cid: int
     account: int
@@ -60,53 +59,55 @@ class SubscriptionView(NamedTuple):
     max: int
 
 
-class Lookups(Struct, frozen=True):
-    """How an account's subjects were looked up so far: the figures of subsz (reference: operations 6.8)."""
+class SublistStats(Struct, frozen=True):
+    """An account's sublist statistics, as shown in `/subsz`."""
 
     subscriptions: int = 0
     inserts: int = 0
     removes: int = 0
     matches: int = 0
     hits: int = 0
-    remembered: int = 0
+    cached: int = 0
     fanout_max: int = 0
     fanout_total: int = 0
 
 
 class AccountView(Struct, frozen=True):
-    """An account as the engine sees it now. `connections` and `traffic` are those of its clients."""
+    """A snapshot of an account. `connections` and `traffic` count only clients."""
 
     number: int
     connections: int
     traffic: Traffic
     slow_consumers: int
-    lookups: Lookups
+    lookups: SublistStats
 
 
-class OpenRequest(Struct, frozen=True):
-    """A request that may still be answered on `subject`. `asker` is the number of the account that asked, `reply` its own
-    reply subject; `latency` is `(results, percentage)` where the answer is timed.
+class PendingRequest(Struct, frozen=True):
+    """A service request that awaits a response on `subject`.
+
+    `requester` is the importing account's ID and `reply` the original reply subject. `latency` is `(results,
+    percentage)` if latency is tracked.
     """
 
     subject: bytes
-    asker: int
+    requester: int
     reply: bytes
     shared: bool
     latency: tuple[bytes, int | None] | None
 
 
 class GatewayAccountView(Struct, frozen=True):
-    """An account as another cluster sees it: how it is told of interest, what it declined, what it wants."""
+    """A gateway's interest mode and interest counts for one account."""
 
     number: int
     interest_mode: str
-    declined: int
+    no_interest: int
     subscriptions: int
     queue_subscriptions: int
 
 
 class EngineViews:
-    """What any engine can be asked, however it is driven."""
+    """Queries shared by the threaded and manual engines."""
 
     __slots__ = ("_engine",)
 
@@ -116,48 +117,48 @@ class EngineViews:
         self._engine = engine
 
     def client_ids(self, account: int | None = None) -> list[int]:
-        """The client ids of all open connections, or of those in an account."""
+        """Return the IDs of all open client connections, or of those in `account`."""
         return self._engine.client_ids(account)
 
     def connections(self, cids: Sequence[int] | None = None) -> list[ConnectionView]:
-        """All open connections, or those of these that are still here."""
-        wanted = self._engine.client_ids(None) if cids is None else cids
-        return [_connection_view(*view) for part in _parts(wanted) for view in self._engine.connections(part)]
+        """Return all open connections, or those among `cids` that are still open."""
+        selected = self._engine.client_ids(None) if cids is None else cids
+        return [_connection_view(*view) for batch in _batches(selected) for view in self._engine.connections(batch)]
 
     def subscriptions(self, cids: Sequence[int]) -> list[SubscriptionView]:
-        """All subscriptions of some connections."""
-        return [SubscriptionView._make(view) for part in _parts(cids) for view in self._engine.subscriptions(part)]
+        """Return the subscriptions of the given connections."""
+        return [SubscriptionView._make(view) for batch in _batches(cids) for view in self._engine.subscriptions(batch)]
 
     def subjects(self, cids: Sequence[int]) -> dict[int, list[str]]:
-        """The subjects of all subscriptions of some connections, by client id.
+        """Return the subscription subjects of the given connections, by client ID.
 
-        They come in the order of the names that clients gave them: those that count up in the order in which they were made.
+        Subjects are ordered by SID, which is creation order if the client's SIDs count up.
         """
-        texts = [text for part in _parts(cids) for text in self._engine.subjects(part)]
+        texts = [text for batch in _batches(cids) for text in self._engine.subjects(batch)]
         return {cid: text.decode(errors="replace").split(" ") for cid, text in zip(cids, texts, strict=True) if text}
 
     def subscription_page(
         self, *, account: int | None, test: bytes | None, offset: int, limit: int
     ) -> tuple[int, list[SubscriptionView]]:
-        """How many subscriptions there are in an account (None: in all) and a page of them.
+        """Return the total and one page of the subscriptions in `account`, or in all accounts if it is None.
 
-        With `test` only those count that this published subject reaches.
+        With `test`, include only the subscriptions that match this subject.
         """
         total, page = self._engine.subscription_page(account, test, offset, limit)
         return total, list(map(SubscriptionView._make, page))
 
     def accounts(self, number: int | None = None) -> list[AccountView]:
-        """All accounts that were installed, by number, or the one that has this number."""
-        wanted = (a for a in self._engine.accounts() if number is None or a[0] == number)
-        return [AccountView(a[0], a[1], Traffic(*a[2]), a[3], Lookups(*a[4])) for a in wanted]
+        """Return all accounts ordered by ID, or only the account `number`."""
+        selected = (a for a in self._engine.accounts() if number is None or a[0] == number)
+        return [AccountView(a[0], a[1], Traffic(*a[2]), a[3], SublistStats(*a[4])) for a in selected]
 
-    def open_requests(self, account: int, *, at_most: int) -> list[OpenRequest]:
-        """Requests of other accounts that may still be answered in this one."""
-        return [OpenRequest(*request) for request in self._engine.open_requests(account, at_most)]
+    def pending_requests(self, account: int, *, at_most: int) -> list[PendingRequest]:
+        """Return the service requests from other accounts that await a response in `account`."""
+        return [PendingRequest(*request) for request in self._engine.pending_requests(account, at_most)]
 
 
 class ForwardingViews(EngineViews):
-    """What the engine of a router can be asked beside: about other servers, and what would become of a message."""
+    """Additional queries of the threaded engine: server connections and routing explanations."""
 
     __slots__ = ()
 
@@ -167,48 +168,65 @@ class ForwardingViews(EngineViews):
         super().__init__(engine)
 
     def routes(self) -> list[ConnectionView]:
-        """All open connections to other servers of the cluster."""
+        """Return all open route connections."""
         return [_connection_view(*view) for view in self._engine.routes()]
 
     def gateways(self) -> list[ConnectionView]:
-        """All open connections to other clusters."""
+        """Return all open gateway connections."""
         return [_connection_view(*view) for view in self._engine.gateways()]
 
     def gateway_accounts(self, cid: int) -> list[GatewayAccountView]:
-        """How the server behind an outbound gateway connection sees our accounts."""
+        """Return the per-account interest of an outbound gateway connection."""
         return [GatewayAccountView(*view) for view in self._engine.gateway_accounts(cid)]
 
-    def leafs(self) -> list[ConnectionView]:
-        """All leaf node connections that are up."""
-        return [_connection_view(*view) for view in self._engine.leafs()]
+    def leafnodes(self) -> list[ConnectionView]:
+        """Return all established leafnode connections."""
+        return [_connection_view(*view) for view in self._engine.leafnodes()]
 
     def compressions(self, cids: Sequence[int]) -> list[str | None]:
-        """For each of these connections the mode of its compression between servers, None without one."""
+        """Return each connection's compression mode, or None if it is not compressed."""
         return self._engine.compressions(cids)
 
     def peer_certificates(self, cids: Sequence[int]) -> list[list[bytes]]:
-        """For each of these connections the certificates that its peer showed (DER), its own first."""
+        """Return each peer's DER certificate chain, leaf first."""
         return self._engine.peer_certificates(cids)
 
-    def prospects(self, account: int, subject: str, *, arrived: bool) -> list[Prospect]:
-        """What would become of a message that a client publishes now in an account, or that `arrived` by a route."""
-        found = self._engine.prospects(account, subject.encode(), arrived)
+    def explain_routing(self, account: int, subject: str, *, from_route: bool) -> list[RoutingOutcome]:
+        """Explain how a message would be routed if a client published it now, or if it came from a route."""
+        outcomes = self._engine.explain_routing(account, subject.encode(), from_route)
         return [
-            Prospect(percent, mapped, [Receiver(*row) for row in receivers], requests)
-            for percent, mapped, receivers, requests in found
+            RoutingOutcome(percent, mapped, [Receiver(*row) for row in receivers], requests)
+            for percent, mapped, receivers, requests in outcomes
         ]
 
 
-def _parts(cids: Sequence[int]) -> Iterator[Sequence[int]]:
-    return (cids[at : at + AT_ONCE_MAX] for at in range(0, len(cids), AT_ONCE_MAX))
+def _batches(cids: Sequence[int]) -> Iterator[Sequence[int]]:
+    return (cids[at : at + BATCH_SIZE] for at in range(0, len(cids), BATCH_SIZE))
 
 
 def _connection_view(
-    cid: int, account: int | None, traffic: tuple[int, int, int, int], stalls: int, subscriptions: int,
-    pending_bytes: int, opened_ns: int, last_in_ns: int, rtt_ns: int, about: bytes,
-    arrival: tuple[int, str, int, bytes, int] | None,
-) -> ConnectionView:  # fmt: skip
+    cid: int,
+    account: int | None,
+    traffic: tuple[int, int, int, int],
+    stalls: int,
+    subscriptions: int,
+    pending_bytes: int,
+    opened_ns: int,
+    last_in_ns: int,
+    rtt_ns: int,
+    metadata: bytes,
+    accept_info: tuple[int, str, int, bytes, int] | None,
+) -> ConnectionView:
     return ConnectionView(
-        cid, account, Traffic(*traffic), stalls, subscriptions, pending_bytes, opened_ns, last_in_ns, rtt_ns, about,
-        Arrival(*arrival) if arrival else None,
-    )  # fmt: skip
+        cid,
+        account,
+        Traffic(*traffic),
+        stalls,
+        subscriptions,
+        pending_bytes,
+        opened_ns,
+        last_in_ns,
+        rtt_ns,
+        metadata,
+        AcceptInfo(*accept_info) if accept_info else None,
+    )

@@ -1,5 +1,5 @@
-"""Who somebody is: keys, passwords, certificates, and the shape of what they may do.
+"""Authentication primitives: nkeys, JWTs, passwords, certificates and permissions.
 
-Values in, values out: nothing here reads a file, a clock or randomness. The libraries behind it (PyNaCl, nkeys, bcrypt,
-cryptography) are imported inside the functions that need them, because most nodes never use most of them.
+This package uses no files, clock or randomness. Crypto libraries are imported lazily because most nodes need few of
+them.
 """

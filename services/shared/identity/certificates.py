@@ -1,7 +1,6 @@
-"""A peer's certificate as the identities it claims (reference: security 1.7, operations 6.3).
+"""Extracts identities from a peer certificate that the TLS layer has already verified.
 
-The TLS layer has verified the certificate by then; here it is only read. Subjects are spelled as Go spells them,
-because user names in configurations, monitoring output and logs were written against that spelling.
+Subjects are formatted as in Go, because configured usernames, monitoring output and logs depend on that format.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 Attribute: TypeAlias = tuple[str, str | bytes]
-"""An attribute of a subject: dotted object identifier and value."""
+"""A subject attribute: dotted OID and value."""
 
 _DOMAIN_COMPONENT: Final = "0.9.2342.19200300.100.1.25"
 _NAMED: Final = {oid: name for oid, name in ATTRIBUTE_TYPES.items() if oid != _DOMAIN_COMPONENT}
@@ -33,16 +32,15 @@ _ORDER: Final = (
     "2.5.4.3",
     "2.5.4.5",
 )
-"""The order in which Go puts a parsed subject together again, before it prints it backwards."""
+"""The order in which Go reassembles a parsed subject. It is printed in reverse."""
 _SINGLE: Final = frozenset({"2.5.4.3", "2.5.4.5"})
 
 
 class PeerCertificate(Struct, frozen=True, kw_only=True):
-    """What a certificate says about its owner.
+    """The identities in a peer certificate.
 
-    Candidates for certificate mapping, in the order they are tried: `emails`, `dns_names`, `uris`, `name`,
-    `subject_with_domain`, `mapped_subject`. `subject` and the two digests (lower-case hexadecimal) are for monitoring
-    and pinned certificates.
+    `verify_and_map` tries `emails`, `dns_names`, `uris`, `name`, `subject_with_domain` and `mapped_subject`, in that
+    order. `subject` and the lowercase hex digests are used for monitoring and pinning.
     """
 
     emails: tuple[str, ...] = ()
@@ -56,19 +54,19 @@ class PeerCertificate(Struct, frozen=True, kw_only=True):
     cert_sha256: str = ""
 
     @property
-    def names_someone(self) -> bool:
-        """False for a certificate without subject and alternative names: it can be nobody."""
+    def has_identity(self) -> bool:
+        """Whether the certificate has a subject or an alternative name."""
         return bool(self.emails or self.dns_names or self.uris or self.subject)
 
     def is_pinned(self, pins: Iterable[str]) -> bool:
-        """True when the key is one of `pins`: SHA-256 digests of public keys in hexadecimal."""
+        """Return whether the public key's hex SHA-256 digest is in `pins`."""
         return self.spki_sha256 in (pin.lower() for pin in pins)
 
 
-def read_certificate(der: bytes) -> PeerCertificate:
-    """Reads the peer's (first) certificate in DER form; raises CertificateError when it cannot be read."""
-    # Imported here: a large library that only listeners with client certificates need.
-    from hashlib import sha256  # loads OpenSSL
+def parse_certificate(der: bytes) -> PeerCertificate:
+    """Parse a DER certificate. Raise CertificateError if it is malformed."""
+    # Imported lazily: these are slow to load and needed only for client certificates.
+    from hashlib import sha256
 
     from cryptography import x509
     from cryptography.exceptions import UnsupportedAlgorithm
@@ -80,18 +78,22 @@ def read_certificate(der: bytes) -> PeerCertificate:
         emails, dns_names, uris = _alternative_names(certificate)
         key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     except (
-        ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType,
-    ) as error:  # fmt: skip
+        ValueError,
+        UnsupportedAlgorithm,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.UnsupportedGeneralNameType,
+    ) as error:
         raise CertificateError(f"cannot read the peer certificate: {error}") from error
-    mapped = _print(_regrouped(subject))
+    mapped = _format_subject(_group_attributes(subject))
     return PeerCertificate(
         emails=emails,
         dns_names=dns_names,
         uris=uris,
-        name=_comparable(subject),
+        name=_distinguished_name(subject),
         subject_with_domain=mapped + "".join(f",DC={value}" for value in _domain(subject)),
         mapped_subject=mapped,
-        subject=_print(_others(subject) + _regrouped(subject)),
+        subject=_format_subject(_unnamed_attributes(subject) + _group_attributes(subject)),
         spki_sha256=sha256(key).hexdigest(),
         cert_sha256=sha256(der).hexdigest(),
     )
@@ -111,7 +113,7 @@ def _alternative_names(certificate: Certificate) -> tuple[tuple[str, ...], tuple
     )
 
 
-def _comparable(subject: list[list[Attribute]]) -> DistinguishedName | None:
+def _distinguished_name(subject: list[list[Attribute]]) -> DistinguishedName | None:
     names = []
     for rdn in reversed(subject):
         pairs = [(ATTRIBUTE_TYPES.get(oid), value) for oid, value in rdn]
@@ -125,11 +127,11 @@ def _domain(subject: list[list[Attribute]]) -> list[str]:
     return [str(value) for rdn in subject for oid, value in rdn if oid == _DOMAIN_COMPONENT]
 
 
-def _others(subject: list[list[Attribute]]) -> list[list[Attribute]]:
+def _unnamed_attributes(subject: list[list[Attribute]]) -> list[list[Attribute]]:
     return [[(oid, value)] for rdn in subject for oid, value in rdn if oid not in _NAMED]
 
 
-def _regrouped(subject: list[list[Attribute]]) -> list[list[Attribute]]:
+def _group_attributes(subject: list[list[Attribute]]) -> list[list[Attribute]]:
     values: dict[str, list[Attribute]] = {}
     for rdn in subject:
         for oid, value in rdn:
@@ -145,7 +147,7 @@ def _regrouped(subject: list[list[Attribute]]) -> list[list[Attribute]]:
     return groups
 
 
-def _print(groups: list[list[Attribute]]) -> str:
+def _format_subject(groups: list[list[Attribute]]) -> str:
     return ",".join("+".join(map(_attribute_text, group)) for group in reversed(groups))
 
 

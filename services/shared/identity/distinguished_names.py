@@ -1,7 +1,7 @@
-"""Distinguished names: read from RFC 4514 text, compared the way certificate mapping needs (reference: security 1.7).
+"""Parsing (RFC 4514) and comparison of distinguished names for certificate mapping.
 
-A name is a tuple of relative names, the most specific first as in the text form. A relative name is a set of
-(type, value) pairs with types in upper case, so the order inside one never matters and `==` is the exact comparison.
+A name is a tuple of RDNs, most specific first. An RDN is a set of (uppercase type, value) pairs, so `==` ignores the
+attribute order within it.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ ATTRIBUTE_TYPES: Final[Mapping[str, str]] = MappingProxyType(
         "0.9.2342.19200300.100.1.25": "DC",
     }
 )
-"""The attribute types that names are compared by. A certificate with others has no comparable name."""
+"""Attribute types supported in comparisons. A subject with any other type cannot be compared."""
 
 _ESCAPABLE: Final = frozenset(b' "#+,;<=>\\')
 _EQUALS, _COMMA, _PLUS, _SPACE, _HASH, _BACKSLASH = b"=,+ #\\"
 
 
 def parse_name(text: str) -> DistinguishedName:
-    """The name that `text` spells; raises NameSyntaxError when it spells none."""
+    """Parse a distinguished name. Raise NameSyntaxError if it is malformed."""
     data = text.encode("utf-8", "surrogateescape")
     names: list[RelativeName] = []
     pairs: list[tuple[str, str]] = []
@@ -55,7 +55,7 @@ def parse_name(text: str) -> DistinguishedName:
 
 
 def same_relative_names(one: DistinguishedName, other: DistinguishedName) -> bool:
-    """True when both consist of the same relative names, in whatever order."""
+    """Return whether both names have the same RDNs, in any order."""
     return len(one) == len(other) and all(name in other for name in one)
 
 
@@ -63,7 +63,7 @@ def _read_type(data: bytes, position: int) -> tuple[str, int]:
     end = data.find(b"=", position)
     kind = data[position:end].strip(b" ").decode("ascii", "replace") if end >= 0 else ""
     if not kind or not all(c.isalnum() or c in "-." for c in kind):
-        raise NameSyntaxError(f'wanted TYPE=value at byte {position} of "{data.decode("utf-8", "replace")}"')
+        raise NameSyntaxError(f'expected TYPE=value at byte {position} of "{data.decode("utf-8", "replace")}"')
     return ATTRIBUTE_TYPES.get(kind, kind.upper()), end + 1
 
 
@@ -73,41 +73,41 @@ def _read_value(data: bytes, position: int) -> tuple[str, int]:
     if position < len(data) and data[position] == _HASH:
         return _read_encoded(data, position + 1)
     value = bytearray()
-    kept = 0  # unescaped trailing spaces do not count
+    length = 0  # Excludes unescaped trailing spaces.
     while position < len(data) and data[position] not in (_COMMA, _PLUS):
         char = data[position]
         if char == _BACKSLASH:
             char, position = _read_escape(data, position)
             value.append(char)
-            kept = len(value)
+            length = len(value)
         else:
             value.append(char)
-            kept = kept if char == _SPACE else len(value)
+            length = length if char == _SPACE else len(value)
         position += 1
-    return value[:kept].decode("utf-8", "surrogateescape"), position
+    return value[:length].decode("utf-8", "surrogateescape"), position
 
 
 def _read_escape(data: bytes, position: int) -> tuple[int, int]:
-    """The byte that the escape at `position` stands for, and the position of its last byte."""
+    """Return the byte encoded by the escape at `position`, and the index of the escape's last byte."""
     following = data[position + 1 : position + 3]
     if following[:1] and following[0] in _ESCAPABLE:
         return following[0], position + 1
     try:
         (byte,) = bytes.fromhex(following.decode("ascii")) if len(following) == 2 else b""
     except ValueError:
-        raise NameSyntaxError(f"a backslash at byte {position} of a name escapes nothing") from None
+        raise NameSyntaxError(f"invalid escape at byte {position} of distinguished name") from None
     return byte, position + 2
 
 
 def _read_encoded(data: bytes, position: int) -> tuple[str, int]:
-    """A value given as `#` and the hexadecimal digits of its BER encoding."""
+    """Read a `#`-prefixed, hex-encoded BER value."""
     end = position
     while end < len(data) and data[end] not in (_COMMA, _PLUS):
         end += 1
     try:
         encoded = bytes.fromhex(data[position:end].decode("ascii"))
     except ValueError:
-        raise NameSyntaxError(f"wanted hexadecimal digits after # at byte {position} of a name") from None
+        raise NameSyntaxError(f"expected hexadecimal digits after # at byte {position} of distinguished name") from None
     if len(encoded) < 2 or encoded[1] >= 0x80 or len(encoded) != encoded[1] + 2:
-        raise NameSyntaxError(f"the encoded value at byte {position} of a name is not one short string")
+        raise NameSyntaxError(f"expected one short-form BER string at byte {position} of distinguished name")
     return encoded[2:].decode("utf-8", "surrogateescape"), end

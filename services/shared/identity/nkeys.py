@@ -1,8 +1,7 @@
-"""Nkeys: Ed25519 keys as text with a type and a checksum (reference: security 2).
+"""Nkeys: base32-encoded Ed25519 keys with a type prefix and a checksum.
 
-Every text that enters is checked in full: alphabet, length, checksum, type. The `nkeys` package signs; it does not
-check the checksum of a seed and cannot verify with a public key alone, so both happen here. Randomness is an argument.
-Absent on purpose: sealed messages of curve keys, and private (`P`) keys, which nothing on the wire carries.
+The `nkeys` package is used only for signing, since it neither validates seed checksums nor verifies with a bare public
+key. Curve key encryption and private (`P`) keys are not implemented; the protocol does not carry them.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _STANDARD: Final = _WORD | {"+", "/"}
 
 
 class KeyKind(IntEnum):
-    """What a key is for; the value is the prefix byte of its public form."""
+    """The type of an nkey. The value is the prefix byte of the public key."""
 
     ACCOUNT = 0x00
     CLUSTER = 0x10
@@ -46,14 +45,14 @@ class KeyKind(IntEnum):
 
 
 class PublicKey(Struct, frozen=True, kw_only=True):
-    """A public key taken apart."""
+    """A decoded public key."""
 
     kind: KeyKind
     raw: bytes
 
 
 class Seed(Struct, frozen=True, kw_only=True):
-    """A seed taken apart. Its secret half stays out of `repr`."""
+    """A decoded seed. `repr` omits the secret."""
 
     kind: KeyKind
     raw: bytes
@@ -62,43 +61,43 @@ class Seed(Struct, frozen=True, kw_only=True):
 
 
 def encode_public(key: PublicKey) -> str:
-    """The 56 characters of a public key."""
+    """Encode a public key as 56 characters."""
     return _encode(bytes((key.kind,)) + _checked_raw(key.raw))
 
 
 def encode_seed(seed: Seed) -> str:
-    """The 58 characters of a seed."""
+    """Encode a seed as 58 characters."""
     header = bytes((_SEED_PREFIX | seed.kind >> 5, (seed.kind & 31) << 3))
     return _encode(header + _checked_raw(seed.raw))
 
 
 def generate(kind: KeyKind, *, entropy: bytes) -> str:
-    """A new seed from 32 bytes that nobody else can know."""
+    """Create a seed from 32 cryptographically random bytes."""
     return encode_seed(Seed(kind=kind, raw=entropy))
 
 
 def decode_public(text: str, kind: KeyKind | None = None) -> PublicKey:
-    """Takes a public key apart; raises NkeyError unless it is whole and, where given, of that `kind`."""
-    body = _decode(text, chars=PUBLIC_CHARS, what="public nkey")
-    found = _kind(body[0])
-    if kind is not None and found is not kind:
-        raise NkeyError(f"wanted a public {kind.name.lower()} nkey, found one for {found.name.lower()}")
-    return PublicKey(kind=found, raw=body[1:])
+    """Decode a public key. Raise NkeyError if it is invalid or not of the given `kind`."""
+    body = _decode(text, chars=PUBLIC_CHARS, label="public nkey")
+    actual = _kind(body[0])
+    if kind is not None and actual is not kind:
+        raise NkeyError(f"expected a public {kind.name.lower()} nkey, got type {actual.name.lower()}")
+    return PublicKey(kind=actual, raw=body[1:])
 
 
 def decode_seed(text: str, kind: KeyKind | None = None) -> Seed:
-    """Takes a seed apart; raises NkeyError unless it is whole and, where given, of that `kind`."""
-    body = _decode(text, chars=SEED_CHARS, what="nkey seed")
+    """Decode a seed. Raise NkeyError if it is invalid or not of the given `kind`."""
+    body = _decode(text, chars=SEED_CHARS, label="nkey seed")
     if body[0] & 0xF8 != _SEED_PREFIX or body[1] & 0x07:
-        raise NkeyError("an nkey seed starts with S and the letter of its kind")
-    found = _kind((body[0] & 0x07) << 5 | body[1] >> 3)
-    if kind is not None and found is not kind:
-        raise NkeyError(f"wanted the seed of a {kind.name.lower()} nkey, found one for {found.name.lower()}")
-    return Seed(kind=found, raw=body[2:])
+        raise NkeyError("an nkey seed must start with S followed by the key type")
+    actual = _kind((body[0] & 0x07) << 5 | body[1] >> 3)
+    if kind is not None and actual is not kind:
+        raise NkeyError(f"expected an nkey seed of type {kind.name.lower()}, got type {actual.name.lower()}")
+    return Seed(kind=actual, raw=body[2:])
 
 
 def is_public(text: str, kind: KeyKind | None = None) -> bool:
-    """True when `text` is a whole public key, of that `kind` where given."""
+    """Return whether `text` is a valid public key, optionally of the given `kind`."""
     try:
         decode_public(text, kind)
     except NkeyError:
@@ -107,8 +106,8 @@ def is_public(text: str, kind: KeyKind | None = None) -> bool:
 
 
 def public_key(seed: str) -> str:
-    """The public key that belongs to a seed; raises NkeyError for anything else."""
-    # Imported here: it loads a native library that most processes never need. The layers above cost another 2 ms.
+    """Derive the public key from a seed. Raise NkeyError if the seed is invalid."""
+    # Imported lazily because it loads libsodium. PyNaCl's high-level API would add another 2 ms.
     from nacl.bindings import crypto_scalarmult_base, crypto_sign_seed_keypair
 
     parts = decode_seed(seed)
@@ -117,16 +116,16 @@ def public_key(seed: str) -> str:
 
 
 def sign(seed: str, message: bytes) -> bytes:
-    """The 64 bytes of an Ed25519 signature; raises NkeyError for a seed that cannot sign."""
+    """Return a 64-byte Ed25519 signature. Raise NkeyError for an invalid seed or a curve key."""
     if decode_seed(seed).kind is KeyKind.CURVE:
         raise NkeyError("curve keys cannot sign")
     return _key_pair(seed).sign(message)
 
 
 def verify(public_key: str, *, message: bytes, signature: bytes) -> bool:
-    """True when `signature` over `message` was made by the owner of `public_key`.
+    """Return whether `signature` is valid for `message`.
 
-    A key that is not whole, a curve key, or a signature of another length is simply not a proof: False.
+    An invalid key, a curve key or a signature of the wrong length gives False.
     """
     try:
         key = decode_public(public_key)
@@ -134,7 +133,7 @@ def verify(public_key: str, *, message: bytes, signature: bytes) -> bool:
         return False
     if key.kind is KeyKind.CURVE or len(signature) != SIGNATURE_BYTES:
         return False
-    # Imported here: it loads a native library that most processes never need.
+    # Imported lazily because it loads libsodium.
     from nacl.exceptions import BadSignatureError
     from nacl.signing import VerifyKey
 
@@ -146,10 +145,7 @@ def verify(public_key: str, *, message: bytes, signature: bytes) -> bool:
 
 
 def decode_signature(text: str) -> bytes | None:
-    """The bytes of a signature as CONNECT carries it, or None.
-
-    Unpadded base64url, else padded standard base64; the two other combinations are refused (reference: security 1.6).
-    """
+    """Decode a CONNECT signature. Return None unless it is unpadded base64url or padded standard base64."""
     raw = decode_raw_url(text)
     if raw is not None:
         return raw
@@ -160,14 +156,14 @@ def decode_signature(text: str) -> bytes | None:
 
 
 def decode_raw_url(text: str) -> bytes | None:
-    """The bytes of unpadded base64url, or None."""
+    """Decode unpadded base64url, or return None if it is invalid."""
     if len(text) % 4 == 1 or not _URL.issuperset(text):
         return None
     return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
 
 
 def _key_pair(seed: str) -> _KeyPair:
-    # Imported here: it loads a native library that most processes never need.
+    # Imported lazily because it loads libsodium.
     import nkeys  # type: ignore[import-untyped]
 
     pair: _KeyPair = nkeys.from_seed(seed.encode())
@@ -175,7 +171,7 @@ def _key_pair(seed: str) -> _KeyPair:
 
 
 class _KeyPair(Protocol):
-    """What this module uses of the `nkeys` package, which has no types of its own."""
+    """The subset of the untyped `nkeys` package used here."""
 
     def sign(self, message: bytes) -> bytes: ...
 
@@ -186,13 +182,13 @@ def _encode(body: bytes) -> str:
     return base64.b32encode(body + checksum).decode().rstrip("=")
 
 
-def _decode(text: str, *, chars: int, what: str) -> bytes:
+def _decode(text: str, *, chars: int, label: str) -> bytes:
     if len(text) != chars or not _ALPHABET.issuperset(text):
-        raise NkeyError(f"a {what} is {chars} characters from A to Z and 2 to 7")
+        raise NkeyError(f"{label} must be {chars} characters from A to Z and 2 to 7")
     raw = base64.b32decode(text + "=" * (-chars % 8))
     body, checksum = raw[:-2], raw[-2:]
     if binascii.crc_hqx(body, 0) != int.from_bytes(checksum, "little"):
-        raise NkeyError(f"the checksum of a {what} does not match: mistyped or cut")
+        raise NkeyError(f"invalid {label}: checksum mismatch")
     return body
 
 
@@ -200,10 +196,10 @@ def _kind(prefix: int) -> KeyKind:
     try:
         return KeyKind(prefix)
     except ValueError:
-        raise NkeyError(f"no kind of nkey has the prefix 0x{prefix:02x}") from None
+        raise NkeyError(f"unknown nkey prefix 0x{prefix:02x}") from None
 
 
 def _checked_raw(raw: bytes) -> bytes:
     if len(raw) != RAW_BYTES:
-        raise NkeyError(f"an nkey holds {RAW_BYTES} bytes, found {len(raw)}")
+        raise NkeyError(f"a raw nkey must be {RAW_BYTES} bytes, got {len(raw)}")
     return raw

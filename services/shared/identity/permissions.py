@@ -1,8 +1,4 @@
-"""What a user may publish and subscribe to, as plain values (reference: security 9.1).
-
-Only the shape lives here. The check itself happens once per message and therefore in the engine
-(`engine/core/src/permit`), which compiles these lists.
-"""
+"""User permission records. The engine compiles them and enforces them per message."""
 
 from __future__ import annotations
 
@@ -16,9 +12,9 @@ UNLIMITED: Final = -1
 
 
 class SubjectPermission(Struct, frozen=True, kw_only=True):
-    """One direction: `allow` of None means everything; `deny` is taken away from it.
+    """Publish or subscribe permissions. An `allow` of None allows everything; `deny` takes precedence.
 
-    Entries are subjects with wildcards; subscribe entries may be `"subject queue"`.
+    Entries may contain wildcards, and subscribe entries may be `"subject queue"`.
     """
 
     allow: tuple[str, ...] | None = None
@@ -26,14 +22,14 @@ class SubjectPermission(Struct, frozen=True, kw_only=True):
 
 
 class ResponsePermission(Struct, frozen=True, kw_only=True):
-    """Replies that a user may publish to subjects it was asked on. Negative values mean unlimited."""
+    """Permission to publish to the reply subjects of received requests. Negative values mean unlimited."""
 
     max_msgs: int = RESPONSES_MAX_DEFAULT
     expires_ns: int = RESPONSES_EXPIRES_NS_DEFAULT
 
 
 class Permissions(Struct, frozen=True, kw_only=True):
-    """Everything a user may do on subjects; None in a direction means no restriction there."""
+    """A user's permissions. A `publish` or `subscribe` of None is unrestricted."""
 
     publish: SubjectPermission | None = None
     subscribe: SubjectPermission | None = None

@@ -1,1 +1,1 @@
-"""Where a process spends its time and memory, as files that `go tool pprof` opens."""
+"""CPU, memory and stack profiles in the format read by `go tool pprof`."""

@@ -1,4 +1,4 @@
-"""What the memory of a process is: its resident parts by what they hold, from the kernel's own account. Pure."""
+"""Builds a resident memory profile from /proc/PID/smaps."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from services.shared.profiling.pprof_file import Sample
+from services.shared.profiling.pprof import Sample
 
 _HEAD: Final = re.compile(r"[0-9a-f]+-[0-9a-f]+ (\S+) \S+ \S+ \d+ *(.*)")
 _RESIDENT: Final = re.compile(r"Rss: +(\d+) kB")
@@ -14,14 +14,14 @@ KIB: Final = 1024
 
 
 def memory_samples(smaps: Iterable[str]) -> list[Sample]:
-    """One sample per part of the memory, with the number of its mappings and its bytes; `smaps` are the kernel's lines."""
+    """Return one sample per memory category, with its mapping count and resident bytes."""
     sums: dict[tuple[str, str], list[int]] = {}
-    part = ("", "")
+    category = ("", "")
     for line in smaps:
         if head := _HEAD.match(line):
-            part = _part(rights=head[1], name=head[2])
+            category = _classify(permissions=head[1], name=head[2])
         elif resident := _RESIDENT.match(line):
-            total = sums.setdefault(part, [0, 0])
+            total = sums.setdefault(category, [0, 0])
             total[0] += 1
             total[1] += int(resident[1]) * KIB
     return [
@@ -31,11 +31,11 @@ def memory_samples(smaps: Iterable[str]) -> list[Sample]:
     ]
 
 
-def _part(*, rights: str, name: str) -> tuple[str, str]:
+def _classify(*, permissions: str, name: str) -> tuple[str, str]:
     if name == "[heap]":
-        return "data", "heap: small blocks of the C library"
+        return "data", "heap: small malloc allocations"
     if name.startswith("[stack"):
-        return "data", "stack of the main thread"
+        return "data", "main thread stack"
     if not name or name.startswith("["):
-        return "data", "anonymous: Python objects, buffers of the engine, stacks of threads"
-    return ("code" if "w" not in rights else "data of programs"), name.rpartition("/")[2]
+        return "data", "anonymous: Python objects, engine buffers, thread stacks"
+    return ("code" if "w" not in permissions else "static data"), name.rpartition("/")[2]

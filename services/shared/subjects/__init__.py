@@ -1,5 +1,4 @@
-"""What subjects and their wildcards mean, for whoever decides about them once per object.
+"""Subject and wildcard rules for the control plane.
 
-Once per message the engine does the same (`engine/core/src/subject.rs`, `engine/core/src/mapping`); both are held to
-the tables in `spec/subjects`.
+The engine implements the same rules for the message path. Both are tested against `spec/subjects`.
 """

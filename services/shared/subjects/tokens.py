@@ -1,8 +1,7 @@
-"""Which texts are subjects, and how patterns relate to each other (reference: wire protocol 1.8).
+"""Subject validation and wildcard matching.
 
-A subject is tokens joined by dots, none empty and none with white space. `*` stands for one token, `>` for one or more
-at the end; inside a longer token both are ordinary characters. Simple rather than fast, so that it can be read as the
-definition.
+A subject consists of non-empty, dot-separated tokens without whitespace. `*` matches one token, and a final `>` matches
+one or more; within a longer token both are literal. This reference implementation favors clarity over speed.
 """
 
 from __future__ import annotations
@@ -14,33 +13,33 @@ FORBIDDEN: Final = frozenset(" \t\n\r\f")
 
 
 def is_valid_subject(subject: str) -> bool:
-    """True for a subject with or without wildcards."""
+    """Return whether `subject` is valid. Wildcards are allowed."""
     tokens = subject.split(".")
     return all(tokens) and ">" not in tokens[:-1] and FORBIDDEN.isdisjoint(subject)
 
 
 def is_valid_literal_subject(subject: str) -> bool:
-    """True for a subject without wildcards: one that may be published to."""
+    """Return whether `subject` is valid and has no wildcards."""
     return is_valid_subject(subject) and not has_wildcard(subject)
 
 
 def has_wildcard(subject: str) -> bool:
-    """True when some token is `*` or `>`."""
+    """Return whether any token is `*` or `>`."""
     return not {"*", ">"}.isdisjoint(subject.split("."))
 
 
 def has_full_wildcard(subject: str) -> bool:
-    """True when the last token is `>`."""
+    """Return whether the last token is `>`."""
     return subject.split(".")[-1] == ">"
 
 
 def wildcard_count(subject: str) -> int:
-    """How many tokens are `*`."""
+    """Return the number of `*` tokens."""
     return subject.split(".").count("*")
 
 
 def matches(pattern: str, subject: str) -> bool:
-    """Does a subscription to `pattern` get what is published to `subject`, whose wildcards are ordinary tokens?"""
+    """Return whether `pattern` matches `subject`. Wildcards in `subject` are treated as literals."""
     for want, have in zip_longest(pattern.split("."), subject.split(".")):
         if want is None or have is None:
             return False
@@ -52,7 +51,7 @@ def matches(pattern: str, subject: str) -> bool:
 
 
 def covers(pattern: str, other: str) -> bool:
-    """Does `pattern` match all that `other` matches? Wildcards of `other` keep their meaning."""
+    """Return whether `pattern` matches every subject that the filter `other` matches."""
     for want, have in zip_longest(pattern.split("."), other.split(".")):
         if want is None or have is None:
             return False
@@ -64,7 +63,7 @@ def covers(pattern: str, other: str) -> bool:
 
 
 def overlap(one: str, other: str) -> bool:
-    """Is there a subject that both patterns match?"""
+    """Return whether any subject matches both filters."""
     for left, right in zip_longest(one.split("."), other.split(".")):
         if left is None or right is None:
             return False

@@ -1,8 +1,8 @@
-"""What is wrong with a subject mapping, in nats-server's words (reference: wire protocol 1.18, security 5.7).
+"""Validates subject mappings, with nats-server's error messages.
 
-The engine compiles mappings by the same rules (`engine/core/src/mapping`), and applies them; here they are only judged,
-early, where the file and line are known. Two destinations are refused that nats-server accepts: the empty one, which
-crashes it at the first message, and one of more tokens than the engine matches.
+The engine compiles and applies mappings by the same rules; checking here lets errors include the file and line. Two
+destinations that nats-server accepts are rejected: an empty one, which crashes it, and one with more than `TOKENS_MAX`
+tokens.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ _ASCII_SPACE: Final = " \t\n\r\f\v"
 
 
 class _Function(Struct, frozen=True):
-    """A function of destinations; every word of its name may begin with a capital."""
+    """A mapping function. Each word of its name may be capitalized."""
 
     words: str
     takes_size: bool = False
 
 
 @cache
-def _call(function: _Function) -> re.Pattern[str]:
-    """Finds `{{ name ( arguments ) }}` in a token; the arguments are its group. Compiled when first asked for."""
+def _call_regex(function: _Function) -> re.Pattern[str]:
+    """Return a regex that matches `{{ name ( arguments ) }}` and captures the arguments."""
     name = "".join(f"[{word[0]}{word[0].upper()}]{word[1:]}" for word in function.words.split())
     return re.compile(r"\{\{\s*" + name + r"\s*\((.*)\)\s*\}\}", re.ASCII)
 
@@ -47,35 +47,35 @@ _WILDCARD: Final = _Function("wildcard")
 _PARTITION: Final = _Function("partition")
 _RANDOM: Final = _Function("random")
 _SPLIT: Final = _Function("split")
-_CUTS: Final = tuple(
+_SIZED_FUNCTIONS: Final = tuple(
     _Function(words, takes_size=True)
     for words in ("split from left", "split from right", "slice from left", "slice from right", "left", "right")
 )
-_FUNCTIONS: Final = (_WILDCARD, _PARTITION, _RANDOM, *_CUTS, _SPLIT)
+_FUNCTIONS: Final = (_WILDCARD, _PARTITION, _RANDOM, *_SIZED_FUNCTIONS, _SPLIT)
 
 
 class Destination(Protocol):
-    """One destination of a mapping, as the configuration or a claim gives it."""
+    """A mapping destination from the config file or a JWT."""
 
     @property
     def subject(self) -> str:
-        """Where to, with `$n` and functions."""
+        """The destination subject, which may use `$n` and mapping functions."""
 
     @property
     def weight(self) -> int:
-        """Share in percent."""
+        """The percentage of messages sent here."""
 
     @property
     def cluster(self) -> str:
-        """The cluster it is meant for; empty for all others."""
+        """The cluster this destination applies to; empty for the default."""
 
 
-class _Fault(Exception):
-    """Something is wrong; the text says what."""
+class _TransformError(Exception):
+    """An invalid mapping destination."""
 
 
-def find_mapping_fault(*, source: str, destinations: Iterable[Destination]) -> str | None:
-    """The first thing wrong with a mapping, or None. The caller says which mapping and where."""
+def find_mapping_error(*, source: str, destinations: Iterable[Destination]) -> str | None:
+    """Return the first error in a mapping, or None. The caller adds the context."""
     seen: set[str] = set()
     totals: Counter[str] = Counter()
     for destination in destinations:
@@ -87,14 +87,14 @@ def find_mapping_fault(*, source: str, destinations: Iterable[Destination]) -> s
         totals[destination.cluster] += destination.weight
         if totals[destination.cluster] > WEIGHT_MAX:
             return "total weight needs to be <= 100"
-        fault = find_transform_fault(source=source, destination=destination.subject)
-        if fault is not None:
-            return fault
+        error = find_transform_error(source=source, destination=destination.subject)
+        if error is not None:
+            return error
     return None
 
 
-def find_transform_fault(*, source: str, destination: str) -> str | None:
-    """The reason why subjects of `source` cannot be mapped to `destination`, or None when they can."""
+def find_transform_error(*, source: str, destination: str) -> str | None:
+    """Return why `source` cannot be mapped to `destination`, or None if it can."""
     try:
         _check_tokens(destination.split("."))
         if (
@@ -106,31 +106,31 @@ def find_transform_fault(*, source: str, destination: str) -> str | None:
             return _INVALID_SUBJECT
         for token in destination.split("."):
             _check_references(token, source=source)
-    except _Fault as fault:
-        return str(fault)
+    except _TransformError as error:
+        return str(error)
     return None
 
 
-def find_import_fault(*, subject: str, to: str) -> str | None:
-    """The reason why an import of `subject` cannot be called `to`, or None. Every wildcard has to be used, once.
+def find_import_error(*, subject: str, to: str) -> str | None:
+    """Return why `subject` cannot be imported as `to`, or None if it can.
 
-    `to` names the wildcards by number (`numbered`).
+    `to` must reference each wildcard exactly once, by number (see `number_wildcards`).
     """
-    fault = find_transform_fault(source=subject, destination=to)
-    if fault is not None:
-        return fault
-    # Requests are mapped from `to` to the subject, where such a token would stand for a wildcard.
+    error = find_transform_error(source=subject, destination=to)
+    if error is not None:
+        return error
+    # Requests are mapped in reverse, so such a token would be read as a wildcard reference.
     if any(_is_reference(token) for token in subject.split(".")):
         return _INVALID_SUBJECT
     used: list[int] = []
     for token in to.split("."):
-        called = _find_call(token) if _is_braced(token) else None
-        if called is not None and called[0] is not _WILDCARD:
-            what = "the only mapping function allowed for import transforms is {{Wildcard()}}"
-            return f"invalid mapping destination: {what} in {token}"
+        call = _find_call(token) if _is_braced(token) else None
+        if call is not None and call[0] is not _WILDCARD:
+            reason = "the only mapping function allowed for import transforms is {{Wildcard()}}"
+            return f"invalid mapping destination: {reason} in {token}"
         number = _integer(token[1:]) if token.startswith("$") else None
-        if number is None and called is not None:
-            number = _integer(called[1][0].strip(_ASCII_SPACE))
+        if number is None and call is not None:
+            number = _integer(call[1][0].strip(_ASCII_SPACE))
         if number is not None:
             used.append(number)
     if set(used) != set(range(1, wildcard_count(subject) + 1)):
@@ -140,14 +140,14 @@ def find_import_fault(*, subject: str, to: str) -> str | None:
     return None
 
 
-def numbered(pattern: str) -> str:
-    """The pattern with `$1`, `$2` and so on in place of its `*`."""
+def number_wildcards(pattern: str) -> str:
+    """Replace each `*` with `$1`, `$2` and so on."""
     numbers = count(1)
     return ".".join(f"${next(numbers)}" if token == "*" else token for token in pattern.split("."))
 
 
-def local_pattern(to: str) -> str:
-    """The subjects that an import's `to` stands for: `*` for every wildcard that it names."""
+def local_filter(to: str) -> str:
+    """Convert an import's `to` to a filter by replacing wildcard references with `*`."""
     return ".".join("*" if _is_reference(token) else token for token in to.split("."))
 
 
@@ -156,17 +156,17 @@ def _is_reference(token: str) -> bool:
 
 
 def _check_tokens(tokens: list[str]) -> None:
-    """What can be said without the source."""
+    """Run the destination checks that do not depend on the source."""
     for index, token in enumerate(tokens):
         if not token:
-            raise _fault("invalid transform")
+            raise _invalid_destination("invalid transform")
         if ">" in tokens[:index] or index >= TOKENS_MAX:
-            raise _fault("invalid transform", token)
+            raise _invalid_destination("invalid transform", token)
         if _is_braced(token):
             if _find_call(token) is None:
-                raise _fault("unknown function", token)
+                raise _invalid_destination("unknown function", token)
         elif not FORBIDDEN.isdisjoint(token):
-            raise _fault("invalid transform")
+            raise _invalid_destination("invalid transform")
 
 
 def _is_braced(token: str) -> bool:
@@ -174,9 +174,9 @@ def _is_braced(token: str) -> bool:
 
 
 def _find_call(token: str) -> tuple[_Function, list[str]] | None:
-    """The function that a token calls, and its arguments; white space after a comma belongs to the comma."""
+    """Return the function and arguments in a token, ignoring whitespace after commas."""
     for function in _FUNCTIONS:
-        match = _call(function).search(token)
+        match = _call_regex(function).search(token)
         if match is not None:
             first, *others = match[1].split(",")
             return function, [first, *(other.lstrip(_ASCII_SPACE) for other in others)]
@@ -184,76 +184,76 @@ def _find_call(token: str) -> tuple[_Function, list[str]] | None:
 
 
 def _check_references(token: str, *, source: str) -> None:
-    """Checks `$n` and the arguments of functions; every other token is copied as it is."""
+    """Check `$n` references and function arguments. Other tokens are literals."""
     if token.startswith("$"):
         number = _integer(token[1:])
         if number is not None:
             _check_index(number, token, source=source)
         return
-    called = _find_call(token) if _is_braced(token) else None
-    if called is None:
+    call = _find_call(token) if _is_braced(token) else None
+    if call is None:
         return
-    function, arguments = called
+    function, arguments = call
     if function is _PARTITION:
         indexes = [_number(argument, token) for argument in arguments[1:]]
-        _number(arguments[0], token, most=_INT32_MAX)
+        _number(arguments[0], token, maximum=_INT32_MAX)
         if has_full_wildcard(source) or wildcard_count(source):
             for index in indexes:
                 _check_index(index, token, source=source)
     elif function is _RANDOM:
-        if len(arguments) > 1:  # nats-server's words for too many as well
-            raise _fault("not enough arguments passed to the function", token)
-        _number(arguments[0], token, most=_INT32_MAX)
+        if len(arguments) > 1:  # nats-server uses this message for too many arguments too.
+            raise _invalid_destination("not enough arguments passed to the function", token)
+        _number(arguments[0], token, maximum=_INT32_MAX)
     elif function is _WILDCARD:
         if arguments == [""]:
-            raise _fault("not enough arguments passed to the function", token)
-        _check_count(arguments, token, wanted=1)
+            raise _invalid_destination("not enough arguments passed to the function", token)
+        _check_count(arguments, token, expected=1)
         _check_index(_number(arguments[0], token), token, source=source)
     else:
-        _check_count(arguments, token, wanted=2)
+        _check_count(arguments, token, expected=2)
         index = _number(arguments[0], token)
         if function.takes_size:
-            _number(arguments[1], token, least=_INT32_MIN, most=_INT32_MAX)
+            _number(arguments[1], token, minimum=_INT32_MIN, maximum=_INT32_MAX)
         elif not {" ", "."}.isdisjoint(arguments[1]):
             raise _bad_argument(token)
         _check_index(index, token, source=source)
 
 
-def _check_count(arguments: list[str], token: str, *, wanted: int) -> None:
-    if len(arguments) < wanted:
-        raise _fault("not enough arguments passed to the function", token)
-    if len(arguments) > wanted:
-        raise _fault("too many arguments passed to the function", token)
+def _check_count(arguments: list[str], token: str, *, expected: int) -> None:
+    if len(arguments) < expected:
+        raise _invalid_destination("not enough arguments passed to the function", token)
+    if len(arguments) > expected:
+        raise _invalid_destination("too many arguments passed to the function", token)
 
 
 def _check_index(index: int, token: str, *, source: str) -> None:
-    """Numbers below 1 mean the first token of the subject, whichever it is: nats-server's habit."""
+    """Check a wildcard index. As in nats-server, indexes below 1 select the subject's first token."""
     count = wildcard_count(source)
     if not count and not has_full_wildcard(source):
-        raise _fault("wildcard index out of range", token)
+        raise _invalid_destination("wildcard index out of range", token)
     if index > count:
-        raise _Fault(f"invalid mapping destination: wildcard index out of range in {token}: [{index}]")
+        raise _TransformError(f"invalid mapping destination: wildcard index out of range in {token}: [{index}]")
 
 
-def _number(text: str, token: str, *, least: int = -_INT64_MAX - 1, most: int = _INT64_MAX) -> int:
+def _number(text: str, token: str, *, minimum: int = -_INT64_MAX - 1, maximum: int = _INT64_MAX) -> int:
     number = _integer(text.strip(_ASCII_SPACE))
-    if number is None or not least <= number <= most:
+    if number is None or not minimum <= number <= maximum:
         raise _bad_argument(token)
     return number
 
 
 def _integer(text: str) -> int | None:
-    """A decimal integer of 64 bits with an optional sign; longer ones are no numbers here."""
+    """Parse a signed 64-bit decimal integer, or return None."""
     if _INTEGER.fullmatch(text) is None or len(text) > TOKENS_MAX:
         return None
     number = int(text)
     return number if -_INT64_MAX - 1 <= number <= _INT64_MAX else None
 
 
-def _bad_argument(token: str) -> _Fault:
-    return _fault("function argument is invalid or in the wrong format", token)
+def _bad_argument(token: str) -> _TransformError:
+    return _invalid_destination("function argument is invalid or in the wrong format", token)
 
 
-def _fault(what: str, token: str | None = None) -> _Fault:
+def _invalid_destination(reason: str, token: str | None = None) -> _TransformError:
     where = "" if token is None else f" in {token}"
-    return _Fault(f"invalid mapping destination: {what}{where}")
+    return _TransformError(f"invalid mapping destination: {reason}{where}")

@@ -1,1 +1,1 @@
-"""The log: levels, lines, files. Opens nothing but log files."""
+"""Log formatting, log targets and version constants."""

@@ -1,9 +1,7 @@
-"""The lines of the log: levels, their format, and the logger that code holds.
+"""Log levels, line formatting and the `Logger` interface.
 
-Promise: a line looks exactly as nats-server writes it (reference: operations 5.1), and a text from outside can never
-forge a second line. Invariants: this module decides and formats; it opens nothing and reads no clock. Where lines go
-is the business of `services.supervisor.log_loop` (one writer a node) or `services.shared.runtime.log_stream`.
-Deliberately absent: handlers, filters by module, propagation. A logger is a function to call.
+Lines match nats-server's format. Control characters are escaped, so untrusted input cannot forge a line. This module
+does no I/O; the supervisor or `log_stream` writes the output.
 """
 
 from __future__ import annotations
@@ -18,11 +16,16 @@ Level = Literal["INF", "DBG", "WRN", "ERR", "FTL", "TRC"]
 LIMITED_TEXTS_MAX: Final = 1_024
 LIMITED_PERIOD_NS: Final = 1_000_000_000
 LINE_CHARS_MAX: Final = 65_536
-"""Longer texts are cut: one line must not fill the queue of all others."""
+"""Longer messages are truncated so that one line cannot fill the log queue."""
 
 _COLOURS: Final[dict[Level, str]] = {
-    "INF": "32", "DBG": "36", "WRN": "0;93", "ERR": "31", "FTL": "31", "TRC": "33",
-}  # fmt: skip
+    "INF": "32",
+    "DBG": "36",
+    "WRN": "0;93",
+    "ERR": "31",
+    "FTL": "31",
+    "TRC": "33",
+}
 _CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F, 0xA0)) if code != 0x09} | {
     0x0A: "\\n",
     0x0D: "\\r",
@@ -32,35 +35,35 @@ _CONTROL: Final = {code: f"\\x{code:02x}" for code in (*range(0x20), *range(0x7F
 
 
 class LineStyle(Struct, frozen=True, kw_only=True):
-    """How the log of one node looks. `pid` is the supervisor's, in every line of every role."""
+    """Log line format. All roles log with the supervisor's `pid`."""
 
     pid: int
     logtime: bool = True
     colours: bool = False
 
 
-def format_stamp(fields: Sequence[int], *, microsecond: int) -> str:
-    """`YYYY/MM/DD HH:MM:SS.uuuuuu` of a broken-down time (year, month, day, hour, minute, second, ...)."""
+def format_timestamp(fields: Sequence[int], *, microsecond: int) -> str:
+    """Format a broken-down time as `YYYY/MM/DD HH:MM:SS.uuuuuu`."""
     year, month, day, hour, minute, second = fields[:6]
     return f"{year:04}/{month:02}/{day:02} {hour:02}:{minute:02}:{second:02}.{microsecond:06}"
 
 
 def format_line(*, level: Level, text: str, stamp: str, style: LineStyle) -> bytes:
-    """One line with its LF, as UTF-8 (reference: operations 5.1). Control characters in the text are escaped."""
+    """Format a newline-terminated UTF-8 log line, escaping control characters."""
     tag = f"\x1b[{_COLOURS[level]}m{level}\x1b[0m" if style.colours else level
     when = f"{stamp} " if style.logtime else ""
-    return f"[{style.pid}] {when}[{tag}] {one_line(text)}\n".encode(errors="backslashreplace")
+    return f"[{style.pid}] {when}[{tag}] {sanitize_line(text)}\n".encode(errors="backslashreplace")
 
 
-def one_line(text: str) -> str:
-    """The text with control characters escaped and cut to `LINE_CHARS_MAX`, so that it stays one line."""
+def sanitize_line(text: str) -> str:
+    """Truncate `text` to `LINE_CHARS_MAX` and escape control characters."""
     if len(text) > LINE_CHARS_MAX:
         text = text[:LINE_CHARS_MAX] + "..."
     return text if text.isprintable() else text.translate(_CONTROL)
 
 
 class OncePerSecond:
-    """Lets each text through at most once a second; remembers a bounded number of texts."""
+    """Limits each distinct message to once per second, tracking a bounded number of messages."""
 
     __slots__ = ("_last",)
 
@@ -68,7 +71,7 @@ class OncePerSecond:
         self._last: dict[str, int] = {}
 
     def allow(self, text: str, *, now_ns: int) -> bool:
-        """Whether this text may be written now."""
+        """Return whether the message may be logged now."""
         last = self._last.pop(text, None)
         if last is not None and now_ns - last < LIMITED_PERIOD_NS:
             self._last[text] = last
@@ -80,46 +83,41 @@ class OncePerSecond:
 
 
 class Logger:
-    """What a role writes to: one method a level. Never blocks; `emit` decides what happens to a line.
+    """A non-blocking logger that passes lines to `emit`.
 
-    Ask `debugs` and `traces` before building a costly text.
+    Check `debug_enabled` or `trace_enabled` before building an expensive message.
     """
 
-    __slots__ = ("_emit", "_limit", "debugs", "traces")
+    __slots__ = ("_emit", "_limit", "debug_enabled", "trace_enabled")
 
     def __init__(self, emit: Callable[[Level, str], None], *, debug: bool = False, trace: bool = False) -> None:
         self._emit = emit
         self._limit = OncePerSecond()
-        self.debugs = debug
-        self.traces = trace
+        self.debug_enabled = debug
+        self.trace_enabled = trace
 
     def info(self, text: str) -> None:
-        """Writes an `[INF]` line."""
         self._emit("INF", text)
 
     def debug(self, text: str) -> None:
-        """Writes a `[DBG]` line if the option `debug` is on."""
-        if self.debugs:
+        if self.debug_enabled:
             self._emit("DBG", text)
 
     def trace(self, text: str) -> None:
-        """Writes a `[TRC]` line if the option `trace` is on."""
-        if self.traces:
+        if self.trace_enabled:
             self._emit("TRC", text)
 
     def warn(self, text: str) -> None:
-        """Writes a `[WRN]` line."""
         self._emit("WRN", text)
 
     def warn_limited(self, text: str, *, now_ns: int) -> None:
-        """Writes a `[WRN]` line unless the same text was written less than a second ago."""
+        """Log a warning unless the same message was logged within the last second."""
         if self._limit.allow(text, now_ns=now_ns):
             self._emit("WRN", text)
 
     def error(self, text: str) -> None:
-        """Writes an `[ERR]` line."""
         self._emit("ERR", text)
 
     def fatal(self, text: str) -> None:
-        """Writes an `[FTL]` line. Ending the process is the caller's decision."""
+        """Log an `[FTL]` line. Does not exit the process."""
         self._emit("FTL", text)

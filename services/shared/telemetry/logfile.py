@@ -1,8 +1,7 @@
-"""A log file: appended to, rotated by size, purged, re-opened after a rotation from outside (operations 4.3).
+"""A log file with size-based rotation, purging and reopening.
 
-Promise: lines go to the file in the order they came, never mixed with another writer's half lines. Invariants: one
-`LogFile` per path and process; time comes in as an argument. A full or failing disk never stops the server: the line
-is given up and counted. Deliberately absent: buffering, since the last line before a crash is the one that matters.
+Each line is one unbuffered append, so writers do not interleave and a crash loses nothing. Disk errors drop and count
+the line instead of stopping the server. Use one `LogFile` per path and process.
 """
 
 from __future__ import annotations
@@ -16,26 +15,26 @@ _FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
 
 
 def backup_suffix(fields: Sequence[int], *, nanosecond: int) -> str:
-    """`YYYY.MM.DD.HH.MM.SS.nnnnnnnnn`, what a rotated file's name ends with; sorts by age."""
+    """Return the suffix of a rotated file, `YYYY.MM.DD.HH.MM.SS.nnnnnnnnn`, which sorts by age."""
     year, month, day, hour, minute, second = fields[:6]
     return f"{year:04}.{month:02}.{day:02}.{hour:02}.{minute:02}.{second:02}.{nanosecond:09}"
 
 
-def surplus_backups(names: Sequence[str], *, base: str, kept_max: int) -> list[str]:
-    """The backups of `base` to delete, oldest first, so that `kept_max` files remain with the current one.
+def surplus_backups(names: Sequence[str], *, base: str, max_files: int) -> list[str]:
+    """Return the backups to delete, oldest first, so that `max_files` remain including the current file.
 
-    Only names that a rotation could have made count: `base`, a dot, then digits and dots.
+    Only names consisting of `base`, a dot, and then digits and dots count as backups.
     """
     prefix = base + "."
     backups = sorted(
         name for name in names if name.startswith(prefix) and name[len(prefix) :].replace(".", "").isdigit()
     )
-    surplus = len(backups) - (kept_max - 1)
-    return backups[:surplus] if kept_max > 0 and surplus > 0 else []
+    surplus = len(backups) - (max_files - 1)
+    return backups[:surplus] if max_files > 0 and surplus > 0 else []
 
 
 class LogFile:
-    """The open file. Raises OSError only from the constructor and from `reopen`."""
+    """An open log file. The constructor, `reopen` and `rotate` may raise OSError."""
 
     __slots__ = ("_fd", "_size", "lost_lines", "path", "rotate_at_bytes")
 
@@ -47,11 +46,10 @@ class LogFile:
         self._size = os.fstat(self._fd).st_size
 
     def fileno(self) -> int:
-        """The descriptor, for those who must not inherit it."""
         return self._fd
 
     def write(self, line: bytes) -> None:
-        """Appends a line; on an error of the disk the line is counted as lost."""
+        """Append a line, or count it as lost if the write fails."""
         try:
             self._size += os.write(self._fd, line)
         except OSError:
@@ -59,40 +57,39 @@ class LogFile:
 
     @property
     def is_full(self) -> bool:
-        """Whether it is time to rotate."""
+        """Whether the file is due for rotation."""
         return 0 < self.rotate_at_bytes < self._size
 
     def reopen(self) -> None:
-        """Opens the path anew, as after another program has moved the file away."""
+        """Reopen the path, for example after external rotation."""
         fresh = os.open(self.path, _FLAGS, FILE_MODE)
         os.close(self._fd)
         self._fd = fresh
         self._size = os.fstat(fresh).st_size
 
     def rotate(self, suffix: str) -> str:
-        """Moves the file aside and starts a new one; the path of the backup. On OSError the old one goes on."""
+        """Rename the file, open a new one and return the backup's path. On OSError, the old file stays open."""
         backup = f"{self.path}.{suffix}"
         os.rename(self.path, backup)
         self.reopen()
         return backup
 
-    def purge(self, *, kept_max: int) -> list[str]:
-        """Deletes backups beyond `kept_max` files; the paths deleted. A file that resists is left."""
-        folder, base = os.path.split(self.path)
+    def purge(self, *, max_files: int) -> list[str]:
+        """Delete backups beyond `max_files` and return their paths. Files that cannot be deleted are skipped."""
+        directory, base = os.path.split(self.path)
         purged = []
         try:
-            names = os.listdir(folder or ".")
+            names = os.listdir(directory or ".")
         except OSError:
             return []
-        for name in surplus_backups(names, base=base, kept_max=kept_max):
-            victim = os.path.join(folder, name)
+        for name in surplus_backups(names, base=base, max_files=max_files):
+            backup = os.path.join(directory, name)
             try:
-                os.unlink(victim)
+                os.unlink(backup)
             except OSError:
                 continue
-            purged.append(victim)
+            purged.append(backup)
         return purged
 
     def close(self) -> None:
-        """Closes the file."""
         os.close(self._fd)

@@ -1,1 +1,1 @@
-"""What peers read: error texts, close reasons, quoting."""
+"""Protocol constants and formats: error strings, close reasons, internal subjects, JSON and times."""

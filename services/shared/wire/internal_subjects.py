@@ -1,7 +1,7 @@
-"""Every subject that roles use among themselves. All are in the system account.
+"""Internal subjects used between roles, all in the system account.
 
-The engine enforces the two prefixes (`engine/core/src/reserved.rs`): clients can neither publish nor receive on them, they
-never cross a leafnode or gateway connection, and cluster permissions do not apply to them.
+The engine reserves both prefixes: clients cannot publish or receive on them, they never cross leafnode or gateway
+connections, and cluster permissions do not apply to them.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ HELLO: Final = f"{CLUSTER_PREFIX}HELLO"
 """Heartbeats of jetstream_nodes. The subject has no version, so that nodes can report a mismatch."""
 
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
-"""The jetstream_node's figures for `varz` and `STATSZ`."""
+"""JetStream statistics for `varz` and `STATSZ`."""
 
 # Between a separately started resolver and the roles that need accounts.
 RESOLVER_UP: Final = f"{NODE_PREFIX}RESOLVER.UP"
@@ -31,7 +31,7 @@ ACCOUNTS_ACK: Final = f"{NODE_PREFIX}RESOLVER.ACK"
 
 
 def account_updates(role: str) -> str:
-    """Where a role receives account JWTs from a separately started resolver."""
+    """Return the subject on which a role receives JWTs from a separately started resolver."""
     return f"{NODE_PREFIX}ACCOUNTS.{role}"
 
 
@@ -44,15 +44,15 @@ class ClusterSubjects:
         self.raft_prefix = f"{prefix}.RAFT."
         """Raft packets; the receiver's node number follows."""
         self.rpc = f"{prefix}.RPC"
-        """Requests to the leader of a group."""
+        """Requests to the leader of a Raft group."""
         self.handoff = f"{prefix}.HANDOFF"
         """API requests that a former leader passes to its successor."""
         self._inbox = f"{prefix}.INBOX."
 
     def raft(self, node: int) -> str:
-        """Where a node receives Raft packets."""
+        """Return the subject on which a node receives Raft packets."""
         return f"{self.raft_prefix}{node}"
 
     def inbox_prefix(self, node: int) -> str:
-        """The prefix of the reply subjects of a node's RPCs."""
+        """Return the reply subject prefix for a node's RPCs."""
         return f"{self._inbox}{node}."

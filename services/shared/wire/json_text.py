@@ -1,7 +1,6 @@
-"""JSON as the server writes it, on one line (reference: operations 6.1).
+"""Compact JSON in nats-server's format.
 
-Strings are escaped so that the text may stand inside HTML. Values are dicts, lists, tuples, strings, numbers, booleans and
-None; keys are strings and keep their order. Figures that may have a fraction come through `figure`.
+Strings are HTML-escaped and keys keep their order. Pass floats through `json_number`.
 """
 
 from __future__ import annotations
@@ -15,39 +14,38 @@ _ESCAPES: Final = tuple(
 )
 
 
-def compact(value: object) -> bytes:
-    """The value as text."""
-    return _escaped(_compact(value).encode(errors="replace"))
+def encode_json(value: object) -> bytes:
+    return _escape_html(_compact(value).encode(errors="replace"))
 
 
-def compact_long(value: object) -> bytes:
-    """The same, ten times faster for thousands of members. The first call takes 30 ms."""
-    import msgspec  # Few processes ever write that much.
+def encode_large_json(value: object) -> bytes:
+    """Like `encode_json`, but ten times faster for thousands of entries. The first call takes 30 ms."""
+    import msgspec
 
     try:
-        return _escaped(msgspec.json.encode(value))
+        return _escape_html(msgspec.json.encode(value))
     except UnicodeEncodeError:
-        return compact(value)  # clients may call themselves what is no text
+        return encode_json(value)  # Client names may be invalid UTF-8.
 
 
-def figure(value: float) -> int | float:
-    """The number without a fraction if it is whole: 2.0 is written as 2."""
+def json_number(value: float) -> int | float:
+    """Convert a whole float to an int, so that 2.0 is encoded as 2."""
     return int(value) if value.is_integer() else value
 
 
-def read_short(text: bytes) -> Any:
-    """The value of one of thousands of short texts, several times faster than `json`. Raises ValueError."""
-    import msgspec  # Few processes ever read that many.
+def decode_json_fast(text: bytes) -> Any:
+    """Decode JSON several times faster than `json`, for bulk use. Raise ValueError if it is invalid."""
+    import msgspec
 
     try:
         return msgspec.json.decode(text)
     except msgspec.DecodeError:
-        return json.loads(text)  # clients may call themselves what is no text
+        return json.loads(text)  # Client names may be invalid UTF-8.
 
 
-def _escaped(text: bytes) -> bytes:
+def _escape_html(text: bytes) -> bytes:
     # These characters occur in JSON only inside strings.
     for character, escape in _ESCAPES:
-        if character[:1] in text and character in text:  # texts are long, and one byte is found quickly
+        if character[:1] in text and character in text:  # A single-byte search is faster on long input.
             text = text.replace(character, escape)
     return text

@@ -1,7 +1,7 @@
-"""Text in double quotes the way peers and log readers know it: Go's `%q`.
+"""String quoting equivalent to Go's `%q`.
 
-Subjects, queue names and user names reach `-ERR` lines and log lines in this form, so hostile bytes cannot break a
-line. The engine has the same rule in `engine/core/src/quote.rs`; both are held to the same examples.
+Subjects, queue names and usernames are quoted in `-ERR` and log lines so that they cannot inject line breaks. The
+engine implements the same rule, and both are tested with the same examples.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ _SHORT: Final = {
 
 
 def quote(text: str | bytes) -> str:
-    """The text between double quotes, with quotes, backslashes and everything unprintable escaped.
+    """Double-quote `text`, escaping quotes, backslashes and unprintable characters.
 
-    Bytes that are not UTF-8 become `\\xNN`; a str may carry them as lone surrogates (`surrogateescape`).
+    Invalid UTF-8 bytes, which a str carries as lone surrogates, become hex escapes.
     """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "surrogateescape")
@@ -40,7 +40,7 @@ def _escape(char: str) -> str:
     if char.isprintable():
         return char
     code = ord(char)
-    if 0xDC80 <= code <= 0xDCFF:  # a byte that was no UTF-8
+    if 0xDC80 <= code <= 0xDCFF:  # An invalid UTF-8 byte.
         return f"\\x{code - 0xDC00:02x}"
     if code < 0x20 or code == 0x7F:
         return f"\\x{code:02x}"

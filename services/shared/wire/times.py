@@ -1,4 +1,4 @@
-"""Times and durations as the texts that monitoring and events show (reference: operations 6.1). Pure."""
+"""Time and duration formatting for monitoring and events."""
 
 from __future__ import annotations
 
@@ -8,46 +8,46 @@ from typing import Final
 
 SECOND_NS: Final = 1_000_000_000
 ZERO_TIME: Final = "0001-01-01T00:00:00Z"
-"""What stands for no time at all."""
+"""Go's zero time, used for unset timestamps."""
 
-LISTED_MAX: Final = 1024
-"""Listings have thousands of times and durations, many of the same second: the texts of so many are remembered."""
+CACHE_SIZE: Final = 1024
+"""Number of formatted values to cache. Large listings repeat the same second many times."""
 
 _MINUTE, _HOUR, _DAY = 60, 3_600, 86_400
 _YEAR = 365 * _DAY
 
 
 def rfc3339(at_ns: int) -> str:
-    """Wall-clock nanoseconds as RFC 3339 in UTC, with as many digits as are needed."""
+    """Format Unix nanoseconds as RFC 3339 in UTC, without trailing zeros in the fraction."""
     seconds, nanoseconds = divmod(at_ns, SECOND_NS)
     if not nanoseconds:
         return _date_and_time(seconds) + "Z"
     return f"{_date_and_time(seconds)}.{nanoseconds:09}".rstrip("0") + "Z"
 
 
-@lru_cache(LISTED_MAX)
+@lru_cache(CACHE_SIZE)
 def _date_and_time(seconds: int) -> str:
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%S")
 
 
-def uptime_text(duration_ns: int) -> str:
-    """A duration from its largest unit that is not zero down to seconds: `34s`, `1m5s`, `1y3d0h0m1s`."""
+def format_uptime(duration_ns: int) -> str:
+    """Format a duration from its largest non-zero unit down to seconds: `34s`, `1m5s`, `1y3d0h0m1s`."""
     return _units(max(duration_ns, 0) // SECOND_NS)
 
 
-@lru_cache(LISTED_MAX)
+@lru_cache(CACHE_SIZE)
 def _units(seconds: int) -> str:
     years, seconds = divmod(seconds, _YEAR)
     days, seconds = divmod(seconds, _DAY)
     hours, seconds = divmod(seconds, _HOUR)
     minutes, seconds = divmod(seconds, _MINUTE)
     parts = ((years, "y"), (days, "d"), (hours, "h"), (minutes, "m"), (seconds, "s"))
-    first = next((at for at, (count, _) in enumerate(parts) if count), len(parts) - 1)
+    first = next((index for index, (count, _) in enumerate(parts) if count), len(parts) - 1)
     return "".join(f"{count}{unit}" for count, unit in parts[first:])
 
 
-def duration_text(duration_ns: int) -> str:
-    """A duration as Go writes it: `0s`, `331µs`, `5.701811ms`, `1m0.5s`."""
+def format_go_duration(duration_ns: int) -> str:
+    """Format a duration like Go: `0s`, `331µs`, `5.701811ms`, `1m0.5s`."""
     if duration_ns == 0:
         return "0s"
     sign, rest = ("-", -duration_ns) if duration_ns < 0 else ("", duration_ns)
@@ -65,8 +65,8 @@ def duration_text(duration_ns: int) -> str:
     return f"{sign}{hours}h{text}" if hours else sign + text
 
 
-def seconds_number(duration_ns: int) -> int | float:
-    """A duration in seconds for JSON: an int where it is whole."""
+def json_seconds(duration_ns: int) -> int | float:
+    """Convert a duration to seconds, as an int if it is whole."""
     whole, rest = divmod(duration_ns, SECOND_NS)
     return whole if not rest else duration_ns / SECOND_NS
 

@@ -10,22 +10,24 @@ from urllib.parse import quote
 
 from services.shared.identity.errors import NkeyError
 from services.shared.identity.nkeys import KeyKind, public_key
-from services.tools.command import CommandError, exit_code_of, progress
+from services.tools.command import CommandError, progress, run_command
 from services.tools.init.certificates import issue_hub_certificate
 from services.tools.init.directory import SecretsDirectory
 from services.tools.init.operator import create_operator
 
 
 def main(arguments: list[str]) -> int:
-    """Returns the exit code."""
+    """Run the command and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="natsfleet init",
         description="Generates DIR/secrets and DIR/edge-secrets. A later run keeps all keys and passwords.",
     )
     parser.add_argument("directory", metavar="DIR", type=Path)
-    parser.add_argument("--routes", required=True, type=_addresses, help="HOST:PORT,... of the cluster listeners")
-    parser.add_argument("--leafnodes", required=True, type=_addresses, help="HOST:PORT,... of the leafnode listeners")
-    parser.add_argument("--host", action="append", default=[], help="another name for the hub's certificate")
+    parser.add_argument("--routes", required=True, type=_parse_addresses, help="HOST:PORT,... of the cluster listeners")
+    parser.add_argument(
+        "--leafnodes", required=True, type=_parse_addresses, help="HOST:PORT,... of the leafnode listeners"
+    )
+    parser.add_argument("--host", action="append", default=[], help="additional host name for the hub's certificate")
     parser.add_argument("--operator", action="store_true", help="also create an operator, accounts and users")
     options = parser.parse_args(arguments)
 
@@ -35,10 +37,10 @@ def main(arguments: list[str]) -> int:
         except (ValueError, NkeyError) as error:
             raise CommandError(f"cannot generate the secrets in {options.directory}: {error}") from None
 
-    return exit_code_of(parser.prog, run)
+    return run_command(parser.prog, run)
 
 
-def _addresses(text: str) -> list[str]:
+def _parse_addresses(text: str) -> list[str]:
     addresses = [address.strip() for address in text.split(",")]
     for address in addresses:
         if not re.fullmatch(r"([\w.-]+|\[[0-9a-fA-F:]+\]):\d{1,5}", address, re.ASCII):
@@ -50,19 +52,23 @@ def _generate(options: argparse.Namespace) -> None:
     hub, edge = SecretsDirectory(options.directory / "secrets"), SecretsDirectory(options.directory / "edge-secrets")
     route, leaf = hub.password("route"), hub.password("edge")
     routes = [f"nats://route:{quote(route, safe='')}@{address}" for address in options.routes]
-    hub.write("routes.conf", _config(authorization={"user": "route", "password": route}, routes=routes))
-    hub.write("leafnodes.conf", _config(authorization={"user": "edge", "password": leaf}))
-    hub.write("system.conf", _config(users=[{"nkey": public_key(hub.seed("system", KeyKind.USER))}]))
+    hub.write("routes.conf", _format_config(authorization={"user": "route", "password": route}, routes=routes))
+    hub.write("leafnodes.conf", _format_config(authorization={"user": "edge", "password": leaf}))
+    hub.write("system.conf", _format_config(users=[{"nkey": public_key(hub.seed("system", KeyKind.USER))}]))
     hosts = [*(address.rpartition(":")[0] for address in options.leafnodes), *options.host]
     edge.write("ca.pem", issue_hub_certificate(hub, [host.strip("[]") for host in hosts]))
     if options.operator:
         edge.write("edge.creds", create_operator(hub))
-        remote = _config(urls=[f"tls://{each}" for each in options.leafnodes], credentials="edge-secrets/edge.creds")
+        remote = _format_config(
+            urls=[f"tls://{listener}" for listener in options.leafnodes], credentials="edge-secrets/edge.creds"
+        )
     else:
-        remote = _config(urls=[f"tls://edge:{quote(leaf, safe='')}@{each}" for each in options.leafnodes])
+        remote = _format_config(
+            urls=[f"tls://edge:{quote(leaf, safe='')}@{listener}" for listener in options.leafnodes]
+        )
     edge.write("hub.conf", remote)
     progress(f"Secrets are in {options.directory / 'secrets'}")
 
 
-def _config(**options: object) -> str:
+def _format_config(**options: object) -> str:
     return "\n".join(f"{name}: {json.dumps(value, ensure_ascii=False)}" for name, value in options.items())

@@ -22,8 +22,8 @@ _CA_NAME: Final = x509.Name.from_rfc4514_string("CN=natsfleet leafnode CA")
 
 
 def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> str:
-    """Renews `hub.pem` for these hosts, and returns the CA's certificate."""
-    ca_key = _key(directory, "ca")
+    """Issue `hub.pem` for these hosts and return the CA certificate."""
+    ca_key = _load_or_create_key(directory, "ca")
 
     def sign(builder: x509.CertificateBuilder, lifetime: timedelta) -> str:
         now = datetime.now(UTC)
@@ -34,19 +34,19 @@ def issue_hub_certificate(directory: SecretsDirectory, hosts: Sequence[str]) -> 
     ca = x509.CertificateBuilder().subject_name(_CA_NAME).public_key(ca_key.public_key())
     ca = ca.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
     hub = x509.CertificateBuilder().subject_name(x509.Name.from_rfc4514_string("CN=natsfleet hub"))
-    hub = hub.public_key(_key(directory, "hub").public_key())
+    hub = hub.public_key(_load_or_create_key(directory, "hub").public_key())
     hub = hub.add_extension(x509.SubjectAlternativeName(map(_host_name, dict.fromkeys(hosts))), critical=False)
     hub = hub.add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
     directory.write("hub.pem", sign(hub, HUB_LIFETIME))
-    return directory.keep("ca.pem", lambda: sign(ca, CA_LIFETIME))
+    return directory.read_or_create("ca.pem", lambda: sign(ca, CA_LIFETIME))
 
 
-def _key(directory: SecretsDirectory, name: str) -> ec.EllipticCurvePrivateKey:
+def _load_or_create_key(directory: SecretsDirectory, name: str) -> ec.EllipticCurvePrivateKey:
     def generate() -> str:
         key = ec.generate_private_key(ec.SECP256R1())
         return key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()).decode()
 
-    key = serialization.load_pem_private_key(directory.keep(f"{name}-key.pem", generate).encode(), None)
+    key = serialization.load_pem_private_key(directory.read_or_create(f"{name}-key.pem", generate).encode(), None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise ValueError(f"{name}-key.pem is not an EC key")
     return key

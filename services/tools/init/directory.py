@@ -7,31 +7,31 @@ import secrets
 from collections.abc import Callable
 from pathlib import Path
 
+from services.shared.files.atomic_write import write_atomically
 from services.shared.identity import nkeys
-from services.shared.runtime.durable_file import replace_durably
 
 
 class SecretsDirectory:
-    """Created if it is missing."""
+    """Reads and writes secrets in a directory, which is created if necessary."""
 
     def __init__(self, path: Path) -> None:
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._path = path
 
     def write(self, name: str, text: str) -> None:
-        """Replaces a file atomically."""
-        replace_durably(str(self._path / name), f"{text.strip()}\n".encode())
+        """Replace a file atomically."""
+        write_atomically(str(self._path / name), f"{text.strip()}\n".encode())
 
-    def keep(self, name: str, generate: Callable[[], str]) -> str:
-        """The file's content, generated on first use."""
+    def read_or_create(self, name: str, generate: Callable[[], str]) -> str:
+        """Return a file's contents, generating them on first use."""
         if not (self._path / name).exists():
             self.write(name, generate())
         return (self._path / name).read_text(encoding="utf-8-sig").strip()
 
     def password(self, name: str) -> str:
-        """A random password."""
-        return self.keep(f"{name}.password", lambda: secrets.token_hex(24))
+        """Return the named password, generating it on first use."""
+        return self.read_or_create(f"{name}.password", lambda: secrets.token_hex(24))
 
     def seed(self, name: str, kind: nkeys.KeyKind) -> str:
-        """An nkey seed."""
-        return self.keep(f"{name}.nk", lambda: nkeys.generate(kind, entropy=os.urandom(nkeys.RAW_BYTES)))
+        """Return the named nkey seed, generating it on first use."""
+        return self.read_or_create(f"{name}.nk", lambda: nkeys.generate(kind, entropy=os.urandom(nkeys.RAW_BYTES)))

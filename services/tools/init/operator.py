@@ -1,4 +1,4 @@
-"""An operator with the accounts SYS and APP, and credentials of their first users."""
+"""Generates an operator, the accounts SYS and APP, and credentials for their first users."""
 
 from __future__ import annotations
 
@@ -18,17 +18,19 @@ _JETSTREAM_LIMITS: Final = dict.fromkeys(("mem_storage", "disk_storage", "stream
 
 
 def create_operator(directory: SecretsDirectory) -> str:
-    """Writes `operator.conf` and what `nsc` needs to take over. Returns the credentials of the edge site."""
+    """Write `operator.conf` and the keys and JWTs that `nsc` can import. Return the edge site's credentials."""
     operator = directory.seed("operator", KeyKind.OPERATOR)
     system, app = directory.seed("SYS", KeyKind.ACCOUNT), directory.seed("APP", KeyKind.ACCOUNT)
 
     def token(name: str, seed: str, **claims: object) -> str:
-        return directory.keep(f"{name}.jwt", lambda: _issue(name, seed, operator, claims))
+        return directory.read_or_create(f"{name}.jwt", lambda: _issue(name, seed, operator, claims))
 
     def user(name: str, account: str, **claims: object) -> str:
         seed = directory.seed(f"{name}-user", KeyKind.USER)
         jwt = _issue(name, seed, account, {"type": "user", **_USER_LIMITS, **claims})
-        return directory.keep(f"{name}.creds", lambda: _armor("NATS USER JWT", jwt) + _armor("USER NKEY SEED", seed))
+        return directory.read_or_create(
+            f"{name}.creds", lambda: _armor("NATS USER JWT", jwt) + _armor("USER NKEY SEED", seed)
+        )
 
     preload = {
         public_key(system): token("SYS", system, type="account", limits=_ACCOUNT_LIMITS),

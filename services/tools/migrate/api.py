@@ -1,4 +1,4 @@
-"""The JetStream API of the source or the target. nats-py's own classes would drop configuration fields that they lack."""
+"""JetStream API client for a migration. nats-py's own classes would drop configuration fields that they do not know."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ import msgspec
 import nats.errors
 from nats.aio.client import Client
 
-from services.jetstream_node.api.import_call import Fragment, ImportBatch
+from services.jetstream_node.api.import_handler import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
-from services.jetstream_node.configs import Config
+from services.jetstream_node.schema.config import Config
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError
 
@@ -24,7 +24,7 @@ FRAGMENT_OVERHEAD_BYTES: Final = 512
 
 
 class ApiError(CommandError):
-    """The server refused a request or did not answer."""
+    """The server rejected a request or did not respond."""
 
     def __init__(self, text: str, err_code: int) -> None:
         super().__init__(text)
@@ -32,7 +32,7 @@ class ApiError(CommandError):
 
 
 class StreamState(msgspec.Struct, frozen=True):
-    """`deleted` is there only on request."""
+    """A stream's state. `deleted` is filled only if `deleted_details` was requested."""
 
     messages: int = 0
     bytes: int = 0
@@ -56,12 +56,12 @@ class StreamInfo(msgspec.Struct, frozen=True):
 
     @property
     def has_origin(self) -> bool:
-        """Whether it is a mirror or has sources."""
+        """Whether the stream is a mirror or has sources."""
         return bool(self.config.get("mirror") or self.config.get("sources"))
 
     @property
     def changes_by_itself(self) -> bool:
-        """Whether messages come or go without any client."""
+        """Whether messages are added or removed without client activity, through sourcing or expiry."""
         return self.has_origin or bool(self.config.get("max_age") or self.config.get("allow_msg_ttl"))
 
 
@@ -91,7 +91,7 @@ class _Page(msgspec.Struct, frozen=True):
 
 
 class JetStream:
-    """One account on one side. Requests are retried during an election or a reconnect."""
+    """API client for one account on the source or target. Requests are retried during elections and reconnects."""
 
     def __init__(self, client: Client, *, side: str, domain: str | None) -> None:
         self.client = client
@@ -99,20 +99,20 @@ class JetStream:
         self._prefix = f"$JS.{domain}.API." if domain else "$JS.API."
 
     def is_at_least(self, minor: int) -> bool:
-        """Whether the server has release 2.`minor` or a later one."""
+        """Return whether the server version is 2.`minor` or later."""
         version = self.client.connected_server_version
         return (version.major, version.minor) >= (2, minor)
 
     async def call(self, endpoint: str, body: object = None) -> bytes:
-        """The response. Raises ApiError."""
-        return await _retried(lambda: self._request(endpoint, b"" if body is None else msgspec.json.encode(body)))
+        """Send a request and return the raw response. Raise ApiError on failure."""
+        return await _retry(lambda: self._request(endpoint, b"" if body is None else msgspec.json.encode(body)))
 
     async def read(self, kind: type[T], endpoint: str, body: object = None) -> T:
-        """The decoded response. Raises ApiError."""
+        """Send a request and decode the response as `kind`. Raise ApiError on failure."""
         return msgspec.json.decode(await self.call(endpoint, body), type=kind)
 
     async def find(self, kind: type[T], endpoint: str, body: object = None, *, missing: int) -> T | None:
-        """The decoded response, or None for the error code `missing`."""
+        """Like `read`, but return None for the error code `missing`."""
         try:
             return await self.read(kind, endpoint, body)
         except ApiError as error:
@@ -121,28 +121,28 @@ class JetStream:
         return None
 
     async def names(self, endpoint: str) -> list[str]:
-        """All pages of a NAMES request. LIST would leave out what is offline."""
+        """Collect all pages of a NAMES request. LIST would omit offline streams and consumers."""
         names: list[str] = []
         while True:
             page = await self.read(_Page, endpoint, {"offset": len(names)})
-            names += (found := page.streams or page.consumers or [])
-            if not found or len(names) >= page.total:
+            names += (items := page.streams or page.consumers or [])
+            if not items or len(names) >= page.total:
                 return names
 
     async def stream(self, name: str, *, with_deleted: bool = False) -> StreamInfo:
-        """A stream's info."""
+        """Fetch a stream's info."""
         return await self.read(StreamInfo, f"STREAM.INFO.{name}", {"deleted_details": with_deleted})
 
     async def consumers(self, stream: str) -> list[ConsumerInfo]:
-        """A stream's consumers, without the internal ones of mirrors and sources."""
-        found = [
+        """Fetch a stream's consumers, excluding the internal ones of mirrors and sources."""
+        items = [
             await self.find(ConsumerInfo, f"CONSUMER.INFO.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
             for name in await self.names(f"CONSUMER.NAMES.{stream}")
         ]
-        return [each for each in found if each and not each.config.get("direct") and not each.config.get("sourcing")]
+        return [info for info in items if info and not info.config.get("direct") and not info.config.get("sourcing")]
 
     async def load(self, stream: str, batch: ImportBatch) -> StreamState:
-        """Imports a batch into a staged stream, and returns its `messages` and `last_seq`."""
+        """Import a batch into a staged stream and return its `messages` and `last_seq`."""
         encoded, size = msgspec.msgpack.encode(batch), max(self.client.max_payload - FRAGMENT_OVERHEAD_BYTES, 1)
 
         async def send() -> bytes:
@@ -151,10 +151,10 @@ class JetStream:
                 response = await self._request(f"STREAM.IMPORT.{stream}", msgspec.msgpack.encode(fragment))
             return response
 
-        return msgspec.json.decode(await _retried(send), type=StreamState)
+        return msgspec.json.decode(await _retry(send), type=StreamState)
 
     async def check_import_api(self) -> None:
-        """Raises CommandError unless the server answers an import into a missing stream as natsfleet does."""
+        """Probe for `STREAM.IMPORT` with a nonexistent stream. Raise CommandError if the server does not support it."""
         await self.check_enabled()
         try:
             await self._request(f"STREAM.IMPORT.{self.client.new_inbox().rpartition('.')[2]}", b"")
@@ -163,20 +163,22 @@ class JetStream:
                 raise CommandError(f"--to must be a natsfleet server that accepts imports ({error})") from None
 
     async def check_enabled(self) -> None:
-        """Raises ApiError at once if the account has no JetStream."""
+        """Raise ApiError, without retrying, if JetStream is not enabled for the account."""
         await self._request("INFO", b"")
 
     async def _request(self, endpoint: str, body: bytes) -> bytes:
         try:
             reply = await self.client.request(self._prefix + endpoint, body, REQUEST_TIMEOUT_S)
         except nats.errors.Error as error:
-            raise ApiError(f"JetStream on the {self.side} did not answer {endpoint}: {error}", ErrorCode.UNAVAILABLE) from None
-        if (refusal := msgspec.json.decode(reply.data, type=_Response).error) is not None:
-            raise ApiError(f"the {self.side} refused {endpoint}: {refusal.description}", refusal.err_code)
+            raise ApiError(
+                f"JetStream on the {self.side} did not respond to {endpoint}: {error}", ErrorCode.UNAVAILABLE
+            ) from None
+        if (api_error := msgspec.json.decode(reply.data, type=_Response).error) is not None:
+            raise ApiError(f"the {self.side} rejected {endpoint}: {api_error.description}", api_error.err_code)
         return reply.data
 
 
-async def _retried(request: Callable[[], Awaitable[bytes]]) -> bytes:
+async def _retry(request: Callable[[], Awaitable[bytes]]) -> bytes:
     clock = asyncio.get_running_loop().time
     deadline = clock() + RETRY_FOR_S
     while True:

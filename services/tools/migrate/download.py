@@ -1,4 +1,4 @@
-"""Reads a stream into a temporary file. It creates no consumer, which would take messages from a work queue."""
+"""Downloads a stream to a temporary file without creating a consumer, which would remove messages from a work queue."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from typing import IO, Final
 import msgspec
 import nats.errors
 
-from services.jetstream_node.backup.archive import END, entry
+from services.jetstream_node.backup.archive import END, encode_entry
 from services.jetstream_node.backup.consumers import SavedConsumer
-from services.jetstream_node.backup.reader import BATCH_BYTES, Batch, StreamBounds, batches, open_backup
+from services.jetstream_node.backup.reader import BATCH_BYTES, Batch, StreamBounds, open_backup, split_batches
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError, progress
 from services.tools.migrate.api import JetStream, StreamInfo
 
 CHUNK_TIMEOUT_S: Final = 30.0
 PROGRESS_S: Final = 2.0
-GETS_AT_ONCE: Final = 256
+CONCURRENT_GETS: Final = 256
 GET_WINDOW_BYTES: Final = 32 << 20
-"""Responses in flight stay below the server's default `max_pending`."""
+"""Keeps the responses in flight below the server's default `max_pending`."""
 GET_COST_BYTES: Final = 16 << 10
-"""One MSG.GET takes about as long as so many bytes of a snapshot."""
+"""Cost of one MSG.GET, in snapshot bytes that take the same time."""
 SNAPSHOT_COST_BYTES: Final = 4 << 20
-"""The same for starting a snapshot."""
+"""Cost of starting a snapshot, in the same unit."""
 HEAD_BYTES: Final = 8 << 20
 TAR_BYTES_MAX: Final = 256 << 20
-"""Before 2.15 consumers come last in a snapshot. Reading more than this for them would prolong the cut-over."""
+"""Before nats-server 2.15, consumers come last in a snapshot. Reading more than this would prolong the cut-over."""
 
 
 class _Message(msgspec.Struct, frozen=True):
@@ -46,32 +46,32 @@ class _Message(msgspec.Struct, frozen=True):
     def encode(self) -> bytes:
         seconds, _, fraction = self.time.removesuffix("Z").partition(".")
         time_ns = int(datetime.fromisoformat(f"{seconds}Z").timestamp()) * 10**9 + int(fraction.ljust(9, "0"))
-        return entry(self.subject, self.data, seq=self.seq, time_ns=time_ns, headers=self.hdrs)
+        return encode_entry(self.subject, self.data, seq=self.seq, time_ns=time_ns, headers=self.hdrs)
 
 
 class _GetResponse(msgspec.Struct, frozen=True):
     message: _Message
 
 
-class Meter:
-    """Reports a long transfer every few seconds."""
+class ProgressMeter:
+    """Prints the progress of a long transfer every few seconds."""
 
-    def __init__(self, what: str) -> None:
-        self._what = what
+    def __init__(self, label: str) -> None:
+        self._label = label
         self._bytes = 0
-        self._shown_s = time.monotonic()
+        self._reported_s = time.monotonic()
 
     def add(self, size: int) -> None:
-        """Counts bytes."""
+        """Count transferred bytes."""
         self._bytes += size
-        if time.monotonic() - self._shown_s >= PROGRESS_S:
-            self._shown_s = time.monotonic()
-            progress(f"  {self._what}: {self._bytes >> 20} MiB")
+        if time.monotonic() - self._reported_s >= PROGRESS_S:
+            self._reported_s = time.monotonic()
+            progress(f"  {self._label}: {self._bytes >> 20} MiB")
 
 
 @asynccontextmanager
-async def messages(js: JetStream, stream: StreamInfo, *, after: int = 0) -> AsyncIterator[Iterator[Batch]]:
-    """The messages above `after`, at least up to the last sequence in `stream`."""
+async def download_messages(js: JetStream, stream: StreamInfo, *, after: int = 0) -> AsyncIterator[Iterator[Batch]]:
+    """Download the messages after sequence `after`, at least up to the last sequence in `stream`."""
     state = stream.state
     backlog = min(state.messages, state.last_seq - after)
     get_cost = backlog * (GET_COST_BYTES + 2 * state.bytes // max(state.messages, 1))
@@ -79,16 +79,16 @@ async def messages(js: JetStream, stream: StreamInfo, *, after: int = 0) -> Asyn
         try:
             if _has_snapshots(js, stream) and get_cost > state.bytes + SNAPSHOT_COST_BYTES:
                 bounds = await _snapshot(js, stream.name, file)
-                yield batches((await asyncio.to_thread(open_backup, file, bounds)).data, after=after)
+                yield split_batches((await asyncio.to_thread(open_backup, file, bounds)).data, after=after)
             else:
                 await _get_each(js, stream, file, after=after)
-                yield batches(iter(partial(file.read, BATCH_BYTES), b""))
+                yield split_batches(iter(partial(file.read, BATCH_BYTES), b""))
         except ValueError as error:
             raise CommandError(f"cannot read stream {stream.name} of the {js.side}: {error}") from None
 
 
-async def saved_consumers(js: JetStream, stream: StreamInfo) -> dict[str, SavedConsumer]:
-    """The consumers in a snapshot, the only place that lists pending messages. Empty if they cannot be read quickly."""
+async def download_consumers(js: JetStream, stream: StreamInfo) -> dict[str, SavedConsumer]:
+    """Read consumers from a snapshot, the only API that lists pending messages. Return none if that would be slow."""
     if js.is_at_least(15) or (_has_snapshots(js, stream) and stream.state.bytes <= TAR_BYTES_MAX):
         with tempfile.TemporaryFile() as file, suppress(ValueError):
             limit = HEAD_BYTES if js.is_at_least(15) else math.inf
@@ -103,7 +103,7 @@ def _has_snapshots(js: JetStream, stream: StreamInfo) -> bool:
 async def _snapshot(
     js: JetStream, name: str, file: IO[bytes], *, consumers: bool = False, limit: float = math.inf
 ) -> StreamBounds:
-    chunks, meter = await js.client.subscribe(js.client.new_inbox()), Meter(f"{name}, read from the {js.side}")
+    chunks, meter = await js.client.subscribe(js.client.new_inbox()), ProgressMeter(f"{name}, read from the {js.side}")
     try:
         request = {"deliver_subject": chunks.subject, "no_consumers": not consumers}
         state = (await js.read(StreamInfo, f"STREAM.SNAPSHOT.{name}", request)).state
@@ -125,15 +125,17 @@ async def _snapshot(
 async def _get_each(js: JetStream, stream: StreamInfo, file: IO[bytes], *, after: int) -> None:
     async def get(seq: int) -> _GetResponse | None:
         request = {"seq": seq, "next_by_subj": ">"}
-        return await js.find(_GetResponse, f"STREAM.MSG.GET.{stream.name}", request, missing=ErrorCode.MESSAGE_NOT_FOUND)
+        return await js.find(
+            _GetResponse, f"STREAM.MSG.GET.{stream.name}", request, missing=ErrorCode.MESSAGE_NOT_FOUND
+        )
 
-    window = min(max(GET_WINDOW_BYTES // js.client.max_payload, 1), GETS_AT_ONCE)
+    window = min(max(GET_WINDOW_BYTES // js.client.max_payload, 1), CONCURRENT_GETS)
     after, last = max(after, stream.state.first_seq - 1), stream.state.last_seq
-    meter = Meter(f"{stream.name}, read from the {js.side}")
+    meter = ProgressMeter(f"{stream.name}, read from the {js.side}")
     while after < last:
         responses = await asyncio.gather(*map(get, range(after + 1, min(after + window, last) + 1)))
-        found = {response.message.seq: response.message for response in responses if response}
-        meter.add(file.write(b"".join(found[seq].encode() for seq in sorted(found) if seq <= last)))
-        after = max(found, default=last)
+        by_seq = {response.message.seq: response.message for response in responses if response}
+        meter.add(file.write(b"".join(by_seq[seq].encode() for seq in sorted(by_seq) if seq <= last)))
+        after = max(by_seq, default=last)
     file.write(END)
     file.seek(0)

@@ -7,8 +7,8 @@ from typing import Literal
 
 import msgspec
 
-from services.jetstream_node.configs import Config
-from services.shared.runtime.durable_file import replace_durably
+from services.jetstream_node.schema.config import Config
+from services.shared.files.atomic_write import write_atomically
 from services.tools.command import CommandError
 from services.tools.migrate.api import StreamState
 
@@ -23,7 +23,10 @@ class StreamRecord(msgspec.Struct):
 
 
 class Journal(msgspec.Struct):
-    """From `activating` on, the target may have taken writes, and there is no way back."""
+    """The progress of a migration.
+
+    From `activating` on, the target may have accepted writes, so it cannot be aborted.
+    """
 
     source: str
     target: str
@@ -31,12 +34,12 @@ class Journal(msgspec.Struct):
     streams: dict[str, StreamRecord] = {}
 
     def save(self, path: Path) -> None:
-        """Replaces the file atomically."""
-        replace_durably(str(path.absolute()), msgspec.json.format(msgspec.json.encode(self)))
+        """Replace the state file atomically."""
+        write_atomically(str(path.absolute()), msgspec.json.format(msgspec.json.encode(self)))
 
 
 def load_journal(path: Path, *, source: str, target: str) -> Journal:
-    """A new one if there is no file."""
+    """Load the state file, or return a new journal if it does not exist."""
     try:
         journal = msgspec.json.decode(path.read_bytes(), type=Journal)
     except FileNotFoundError:

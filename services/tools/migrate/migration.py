@@ -7,25 +7,25 @@ import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from services.jetstream_node.api.import_call import ImportBatch
-from services.jetstream_node.configs import Config
+from services.jetstream_node.api.import_handler import ImportBatch
+from services.jetstream_node.schema.config import Config
 from services.jetstream_node.streams.staging import STAGED_KEY, is_staged
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError, progress
 from services.tools.migrate import freeze
 from services.tools.migrate.api import JetStream, StreamInfo, StreamState
 from services.tools.migrate.journal import Journal, StreamRecord
-from services.tools.migrate.replica import consumer_states, copy_consumers, copy_messages
+from services.tools.migrate.replica import copy_consumers, copy_messages, fetch_consumer_states
 from services.tools.migrate.verify import verify
 
 CAUGHT_UP_S: Final = 1.0
-"""Catch-up ends with a round that is this short, or not clearly shorter than the one before."""
-CONVERGING: Final = 0.8
+"""Catch-up ends when a round takes less than this, or is not clearly faster than the previous one."""
+CONVERGENCE_RATIO: Final = 0.8
 SETTLE_ATTEMPTS: Final = 20
 
 
 class Settings(NamedTuple):
-    """From the command line. Without `streams`, all are moved."""
+    """Command-line settings. An empty `streams` selects all streams."""
 
     state_file: Path
     streams: list[str]
@@ -44,7 +44,7 @@ class Migration:
         self._settings = settings
 
     async def run(self, *, copy_only: bool) -> None:
-        """Continues wherever the journal stands."""
+        """Run the migration, resuming from the phase recorded in the journal."""
         journal = self._journal
         if journal.phase == "copying":
             await self._copy()
@@ -56,46 +56,47 @@ class Migration:
             await self._check_same_migration()
         if journal.phase != "active":
             await self._cut_over()
-        await self._report_left_out()
+        await self._report_skipped()
         progress("Verifying")
         source, target = self._source, self._target
         failed = [
-            name for name, each in journal.streams.items() if not await verify(source, target, name, each.at_cutover)
+            name for name, item in journal.streams.items() if not await verify(source, target, name, item.at_cutover)
         ]
         if failed:
             raise CommandError(f"verification failed for {', '.join(failed)}; the source still has its messages")
         progress(f"Migrated and verified {len(journal.streams)} stream(s).")
 
     async def abort(self) -> None:
-        """Lets the source serve again and deletes the staged streams."""
+        """Resume the source and delete the staged streams."""
         if not self._settings.state_file.exists():
             raise CommandError(f"there is no migration to abort in {self._settings.state_file}")
         if self._journal.phase not in ("copying", "frozen"):
-            raise CommandError("too late to abort: the target may have taken writes. Run without --abort to finish")
+            raise CommandError("too late to abort: the target may have accepted writes. Run without --abort to finish")
         if self._journal.phase == "frozen":
             await self._check_same_migration()
             await self._unfreeze()
         for name in list(self._journal.streams):
             await self._discard(name)
         self._settings.state_file.unlink()
-        progress("Aborted. The source serves as before.")
+        progress("Aborted. The source is serving clients again.")
 
     def _save(self) -> None:
         self._journal.save(self._settings.state_file)
 
     async def _check_same_migration(self) -> None:
-        """The URLs do not tell accounts apart."""
+        """Check that the journal matches the source's streams. The URLs alone do not identify the account."""
         streams = self._journal.streams
-        found = [
-            await self._source.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND) for name in streams
+        infos = [
+            await self._source.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
+            for name in streams
         ]
-        is_same_account = any(each and each.created == streams[each.name].created for each in found)
+        is_same_account = any(item and item.created == streams[item.name].created for item in infos)
         if not is_same_account or not set(self._settings.streams) <= streams.keys():
             raise CommandError(
                 f"{self._settings.state_file} belongs to other streams or another account; use another --state"
             )
 
-    async def _report_left_out(self) -> None:
+    async def _report_skipped(self) -> None:
         streams = self._journal.streams
         if not self._settings.streams and (others := set(await self._source.names("STREAM.NAMES")) - streams.keys()):
             progress(
@@ -118,24 +119,25 @@ class Migration:
                 await copy_messages(self._source, self._target, await self._source.stream(name))
             round_s = time.monotonic() - start_s
             progress(f"Catching up took {round_s:.1f} s")
-            if round_s < CAUGHT_UP_S or round_s > CONVERGING * previous_s:
+            if round_s < CAUGHT_UP_S or round_s > CONVERGENCE_RATIO * previous_s:
                 return
             previous_s = round_s
 
     async def _stage(self, *, check_consumers: bool) -> None:
-        """Creates the streams on the target, so that whatever it refuses is known before the source is changed."""
+        """Create the staged streams, so that the target rejects unsupported settings before the source is modified."""
         source, target = self._source, self._target
         streams = [await source.stream(name) for name in self._settings.streams or await source.names("STREAM.NAMES")]
         if not streams:
             raise CommandError("the source account has no streams")
         for name in self._journal.streams.keys() - {stream.name for stream in streams}:
             await self._discard(name)
-        # Origins first: a message that leaves a work queue in between is then found in the stream that sources it.
+        # Copy origins first, so that a message that leaves a work queue meanwhile is found in the stream that sources
+        # it.
         streams.sort(key=lambda stream: stream.has_origin)
         self._journal.streams = {stream.name: StreamRecord(stream.created, stream.config) for stream in streams}
         self._save()
         for stream in streams:
-            name, staged = stream.name, await self._staged(stream.name)
+            name, staged = stream.name, await self._find_on_target(stream.name)
             if freeze.FROZEN_PREFIX + name in stream.config.get("subjects", ()):
                 raise CommandError(
                     f"stream {name} was frozen by another migration; resume that one with its state file"
@@ -149,19 +151,21 @@ class Migration:
                     f"the target has another stream named {name}; delete it, or choose streams with --stream"
                 )
             record = self._journal.streams[name]
-            record.consumers = {each.name: each.config for each in await source.consumers(name)}
+            record.consumers = {item.name: item.config for item in await source.consumers(name)}
             if check_consumers:
                 await copy_consumers(target, name, record.consumers)
 
     def _target_config(self, config: Config) -> Config:
-        kept = {key: value for key, value in config.items() if key != "placement" or not self._settings.drop_placement}
-        return kept | {"num_replicas": self._settings.replicas or config["num_replicas"]}
+        filtered = {
+            key: value for key, value in config.items() if key != "placement" or not self._settings.drop_placement
+        }
+        return filtered | {"num_replicas": self._settings.replicas or config["num_replicas"]}
 
-    async def _staged(self, name: str) -> StreamInfo | None:
+    async def _find_on_target(self, name: str) -> StreamInfo | None:
         return await self._target.find(StreamInfo, f"STREAM.INFO.{name}", missing=ErrorCode.STREAM_NOT_FOUND)
 
     async def _discard(self, name: str) -> None:
-        record, staged = self._journal.streams.pop(name), await self._staged(name)
+        record, staged = self._journal.streams.pop(name), await self._find_on_target(name)
         if staged is not None and staged.config["metadata"].get(STAGED_KEY) == record.created:
             await self._target.call(f"STREAM.DELETE.{name}")
             progress(f"Deleted the unfinished copy of {name}")
@@ -195,7 +199,7 @@ class Migration:
         journal.phase = "active"
         self._save()
         progress(
-            f"The target serves after {time.monotonic() - start_s:.1f} s without publishes. Point clients at it now."
+            f"The target is live; publishing was paused for {time.monotonic() - start_s:.1f} s. Point clients at it now."
         )
 
     async def _unfreeze(self) -> None:
@@ -204,10 +208,10 @@ class Migration:
         self._save()
 
     async def _finish(self, name: str, record: StreamRecord) -> None:
-        """Positions are read before the messages, so a consumer is never ahead of its stream."""
+        """Do the final sync of a stream. Consumer positions are read first, so that none is ahead of the messages."""
         source, target = self._source, self._target
         consumers = await source.consumers(name)
-        states = await consumer_states(source, await source.stream(name), consumers)
+        states = await fetch_consumer_states(source, await source.stream(name), consumers)
         record.at_cutover = await self._settle(name)
         if (
             0 < record.config["max_bytes"] < (size := (await target.stream(name)).state.bytes)
@@ -215,12 +219,12 @@ class Migration:
         ):
             raise CommandError(f"replicated memory stream {name} takes {size} bytes on the target; raise its max_bytes")
         await copy_consumers(
-            target, name, {each.name: record.consumers.get(each.name, each.config) for each in consumers}
+            target, name, {item.name: record.consumers.get(item.name, item.config) for item in consumers}
         )
         await target.load(name, ImportBatch(consumers=states))
 
     async def _settle(self, name: str) -> StreamState:
-        """Copies until both sides agree; publishes that the source had queued may still arrive."""
+        """Copy until both sides match. Publishes already queued on the source may still arrive."""
         stream = await self._source.stream(name)
         for _ in range(SETTLE_ATTEMPTS):
             loaded = await copy_messages(self._source, self._target, stream)
@@ -229,6 +233,6 @@ class Migration:
             if has_all and (loaded.messages == stream.state.messages or stream.changes_by_itself):
                 return loaded
         raise CommandError(
-            f"stream {name} does not settle: {stream.state.messages} messages up to {stream.state.last_seq} on the source, "
+            f"stream {name} did not converge: {stream.state.messages} messages up to {stream.state.last_seq} on the source, "
             f"{loaded.messages} up to {loaded.last_seq} on the target"
         )

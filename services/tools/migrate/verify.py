@@ -11,11 +11,11 @@ from services.jetstream_node.backup.reader import Batch
 from services.shared.engine.archives import join, summarize
 from services.tools.command import progress
 from services.tools.migrate.api import JetStream, StreamInfo, StreamState
-from services.tools.migrate.download import messages
+from services.tools.migrate.download import download_messages
 
 
 class Comparison(NamedTuple):
-    """Covers the messages that both sides still hold."""
+    """The count and hashes of the messages present on both sides."""
 
     messages: int
     source_hash: str
@@ -23,7 +23,7 @@ class Comparison(NamedTuple):
 
 
 def compare(source: Iterator[Batch], target: Iterator[Batch], *, last_seq: int) -> Comparison:
-    """Hashes both sides up to `last_seq`."""
+    """Hash both sides up to `last_seq`."""
     sides = [
         (batch.entries[: summarize(batch.entries, after=last_seq).start] for batch in side) for side in (source, target)
     ]
@@ -34,14 +34,17 @@ def compare(source: Iterator[Batch], target: Iterator[Batch], *, last_seq: int) 
         for index, side in enumerate(joined):
             hashes[index].update(side.matched)
             buffers[index] = buffers[index][side.consumed :]
-    return Comparison(count, *(each.hexdigest() for each in hashes))
+    return Comparison(count, *(digest.hexdigest() for digest in hashes))
 
 
 async def verify(source: JetStream, target: JetStream, name: str, at_cutover: StreamState) -> bool:
-    """Prints the result. The target is live, so its retention policy may have removed messages since the cut-over."""
+    """Verify a stream and print the result.
+
+    The target is live, so retention may have removed messages since the cut-over.
+    """
     old, new = await source.stream(name), await target.stream(name)
-    async with messages(source, old) as theirs, messages(target, new) as ours:
-        result = await asyncio.to_thread(compare, theirs, ours, last_seq=at_cutover.last_seq)
+    async with download_messages(source, old) as source_batches, download_messages(target, new) as target_batches:
+        result = await asyncio.to_thread(compare, source_batches, target_batches, last_seq=at_cutover.last_seq)
     removed = at_cutover.messages - result.messages
     problem = ""
     if result.source_hash != result.target_hash:

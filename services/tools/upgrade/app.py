@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from services.tools.command import CommandError, exclusive, exit_code_of
+from services.tools.command import CommandError, lock_state_file, run_command
 from services.tools.upgrade.checks import Tolerances
 from services.tools.upgrade.compose import Compose
 from services.tools.upgrade.deployment import Deployment, Node
@@ -16,7 +16,7 @@ from services.tools.upgrade.systemd import Systemd
 
 
 def main(arguments: list[str]) -> int:
-    """Returns the exit code."""
+    """Run the command and return the exit code."""
     parser = argparse.ArgumentParser(
         prog="rolling-upgrade",
         description="Replaces the nodes of a cluster one at a time. Run the same command again to resume.",
@@ -29,15 +29,25 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "--node",
         action="append",
-        type=_node,
+        type=_parse_node,
         metavar="NODE=MONITOR_URL",
-        help="once per node: [SSH_HOST:]UNIT or a pid file. compose finds its nodes",
+        help="once per node: [SSH_HOST:]UNIT or a pid file. Not used with compose",
     )
     parser.add_argument("--dry-run", action="store_true", help="run the checks and show the plan")
-    parser.add_argument("--timeout", type=float, default=600, metavar="SECONDS", help="for each wait (default: 600)")
-    parser.add_argument("--allow-r2-pause", action="store_true", help="accept that groups of two replicas pause")
-    parser.add_argument("--allow-memory-loss", action="store_true", help="accept that R1 memory streams are emptied")
-    parser.add_argument("--state", type=Path, default=Path("rolling-upgrade.json"), help="default: %(default)s")
+    parser.add_argument(
+        "--timeout",
+        type=float,
+        default=600,
+        metavar="SECONDS",
+        help="timeout of each wait for the cluster (default: 600)",
+    )
+    parser.add_argument("--allow-r2-pause", action="store_true", help="allow R2 groups to pause during a restart")
+    parser.add_argument(
+        "--allow-memory-loss", action="store_true", help="allow R1 memory streams to lose their messages"
+    )
+    parser.add_argument(
+        "--state", type=Path, default=Path("rolling-upgrade.json"), help="state file (default: %(default)s)"
+    )
     parser.add_argument(
         "--link", default="/opt/natsfleet", help="systemd: the link to the build (default: %(default)s)"
     )
@@ -45,10 +55,10 @@ def main(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     if options.node and options.deployment == "compose":
         parser.error("compose takes no --node")
-    return exit_code_of(parser.prog, lambda: _run(options))
+    return run_command(parser.prog, lambda: _run(options))
 
 
-def _node(text: str) -> Node:
+def _parse_node(text: str) -> Node:
     handle, _, url = text.rpartition("=")
     if not handle or not url.startswith(("http://", "https://")):
         raise argparse.ArgumentTypeError(f"{text!r} is not NODE=http://HOST:PORT")
@@ -56,7 +66,7 @@ def _node(text: str) -> Node:
 
 
 def _run(options: argparse.Namespace) -> None:
-    with exclusive(options.state):
+    with lock_state_file(options.state):
         journal, nodes = Journal(options.state), options.node or []
         deployment: Deployment
         if options.deployment == "compose":

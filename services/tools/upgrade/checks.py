@@ -1,4 +1,4 @@
-"""What stands against replacing a node. Each function returns the reason, or an empty string."""
+"""Safety checks before a node is replaced. Each returns an error message, or an empty string if it passes."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import NamedTuple, TypedDict
 from services.tools.probe import Response
 
 
-class _Endangered(TypedDict):
+class _GroupAtRisk(TypedDict):
     reason: str
     unavoidable: bool
 
 
-class _Paused(TypedDict):
+class _PausedStream(TypedDict):
     account: str
     stream: str
     storage: str
@@ -25,8 +25,8 @@ class Verdict(TypedDict):
     server: str
     safe: bool
     error: str
-    would_lose_quorum: list[_Endangered]
-    would_pause: list[_Paused]
+    would_lose_quorum: list[_GroupAtRisk]
+    would_pause: list[_PausedStream]
     cluster_protocol: int
     store_format: int
 
@@ -40,26 +40,26 @@ class BuildInfo(TypedDict):
 
 
 class Tolerances(NamedTuple):
-    """What the operator accepts."""
+    """Disruptions that the operator has allowed."""
 
     r2_pause: bool
     memory_loss: bool
 
 
-def read_verdict(response: Response) -> Verdict:
-    """A response that is no verdict becomes one with an `error`."""
+def parse_verdict(response: Response) -> Verdict:
+    """Parse a `/safe-to-stop` response. An unexpected response yields a verdict with `error` set."""
     if response.status in (200, 503) and '"would_lose_quorum"' in response.text:
         verdict: Verdict = json.loads(response.text)
         return verdict
-    missing = "it has no /safe-to-stop; this release cannot be upgraded node by node"
+    missing = "the node has no /safe-to-stop endpoint; this release cannot be upgraded node by node"
     error = missing if response.status == 404 else response.text[:200] or f"status {response.status}"
     return Verdict(
         server="", safe=False, error=error, would_lose_quorum=[], would_pause=[], cluster_protocol=0, store_format=0
     )
 
 
-def stop_objection(verdict: Verdict, tolerances: Tolerances) -> str:
-    """Why the node must keep running."""
+def check_can_stop(verdict: Verdict, tolerances: Tolerances) -> str:
+    """Return why the node must keep running, or an empty string."""
     for group in verdict["would_lose_quorum"]:
         if not group["unavoidable"]:
             return group["reason"]
@@ -68,15 +68,18 @@ def stop_objection(verdict: Verdict, tolerances: Tolerances) -> str:
     for stream in verdict["would_pause"]:
         if stream["storage"] == "memory" and not tolerances.memory_loss:
             name = f"{stream['account']} > {stream['stream']}"
-            return f"Stream '{name}' is only in its memory. Add replicas, or accept the loss with --allow-memory-loss."
+            return (
+                f"Stream '{name}' exists only in this node's memory. Add replicas, or accept the loss "
+                f"with --allow-memory-loss."
+            )
     return verdict["error"]
 
 
-def build_objection(build: BuildInfo, verdict: Verdict) -> str:
-    """Why the build cannot run beside the node that gave the verdict."""
+def check_build_compatible(build: BuildInfo, verdict: Verdict) -> str:
+    """Return why the build is incompatible with the node that sent `verdict`, or an empty string."""
     if verdict["cluster_protocol"] not in (0, build["cluster_protocol"]):
         return (
-            f"it speaks cluster protocol {build['cluster_protocol']}, the cluster {verdict['cluster_protocol']}; "
+            f"it uses cluster protocol {build['cluster_protocol']}, but the cluster uses {verdict['cluster_protocol']}; "
             "restart all nodes together instead"
         )
     if build["store_format_max"] < verdict["store_format"]:

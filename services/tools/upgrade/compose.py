@@ -21,13 +21,16 @@ class _Container(NamedTuple):
 
 
 class Compose:
-    """A `Deployment`. The services' image name is retagged, so a later `docker compose up` keeps the new build."""
+    """A Docker Compose `Deployment`.
+
+    It retags the services' image, so a later `docker compose up` keeps the new build.
+    """
 
     def __init__(self) -> None:
         self._services = json.loads(run("docker", "compose", "config", "--format", "json"))["services"]
 
     def nodes(self) -> list[Node]:
-        """The labelled services that publish a monitoring port."""
+        """Return the labelled services that publish a monitoring port."""
         return [
             Node(name, f"http://{port.get('host_ip', '127.0.0.1')}:{port['published']}")
             for name, service in sorted(self._services.items())
@@ -36,12 +39,15 @@ class Compose:
         ]
 
     def resolve(self, node: Node, build: str) -> str:
-        """The image ID."""
+        """Return the image ID."""
         return run("docker", "image", "inspect", "--format", "{{.Id}}", "--", build)
 
     def current_build(self, node: Node) -> str:
-        """Refuses if this shell would recreate a container differently, for example without its NATS_TOKEN."""
-        for name in self._members(node):
+        """Return the running image.
+
+        Fail if this shell would recreate a container differently, such as without its NATS_TOKEN.
+        """
+        for name in self._node_services(node):
             container, service = self._container(name), self._services[name]
             variables = {key: value for key, value in service.get("environment", {}).items() if value is not None}
             # `compose config` escapes a dollar sign by doubling it.
@@ -52,46 +58,57 @@ class Compose:
             ]
             if changed or container.command != (service.get("command") or container.command):
                 raise CommandError(
-                    f"{name} was started with another {', '.join(changed) or 'command'}; "
+                    f"{name} was started with a different {', '.join(changed) or 'command'}; "
                     "set NATS_TOKEN, NATS_HOST and COMPOSE_FILE as for `docker compose up`"
                 )
         return self._container(node.handle).image
 
     def version(self, node: Node, build: str) -> str:
-        """Runs the image once."""
+        """Query the version in a temporary container."""
         return run("docker", "run", "--rm", "--entrypoint", "natsfleet", build, "version", "--json")
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """The container's environment names the system user."""
+        """Run `natsfleet admin` in the container, whose environment holds the system credentials."""
         return run("docker", "compose", "exec", "-T", node.handle, "natsfleet", "admin", *arguments)
 
     def stop(self, node: Node) -> None:
-        """The stop signal starts lame duck mode. The old image gets a tag, so that it is not pruned."""
+        """Stop the containers through lame duck mode. Tag the old image so that it is not pruned."""
         for container in run("docker", "compose", "ps", "--all", "--quiet", node.handle).split():
             image = _inspect(container).image
             run("docker", "tag", image, f"natsfleet-rollback:{image.rpartition(':')[2][:12]}")
-        run("docker", "compose", "stop", *self._members(node))
+        run("docker", "compose", "stop", *self._node_services(node))
 
     def start(self, node: Node, build: str) -> None:
-        """Recreates the node's containers."""
+        """Recreate the node's containers."""
         run("docker", "tag", build, self._services[node.handle]["image"])
-        run("docker", "compose", "up", "--detach", "--no-deps", "--no-build", "--force-recreate", *self._members(node))
+        run(
+            "docker",
+            "compose",
+            "up",
+            "--detach",
+            "--no-deps",
+            "--no-build",
+            "--force-recreate",
+            *self._node_services(node),
+        )
 
     def exit_report(self, node: Node) -> str:
-        """A container that Docker is restarting has exited too."""
-        exited = [name for name in self._members(node) if self._container(name).status != "running"]
+        """Report exited containers, including those that Docker is restarting."""
+        exited = [name for name in self._node_services(node) if self._container(name).status != "running"]
         return f"see `docker compose logs {' '.join(exited)}`" if exited else ""
 
-    def _members(self, node: Node) -> list[str]:
-        return [name for name, each in self._services.items() if each.get("labels", {}).get(NODE_LABEL) == node.handle]
+    def _node_services(self, node: Node) -> list[str]:
+        return [
+            name for name, service in self._services.items() if service.get("labels", {}).get(NODE_LABEL) == node.handle
+        ]
 
     def _container(self, service: str) -> _Container:
-        found = run("docker", "compose", "ps", "--all", "--quiet", service).split()
-        if len(found) != 1:
-            raise CommandError(f"service {service} has {len(found)} containers, expected one")
-        return _inspect(found[0])
+        ids = run("docker", "compose", "ps", "--all", "--quiet", service).split()
+        if len(ids) != 1:
+            raise CommandError(f"service {service} has {len(ids)} containers, expected one")
+        return _inspect(ids[0])
 
 
 def _inspect(container: str) -> _Container:
-    [about] = json.loads(run("docker", "inspect", container))
-    return _Container(about["Image"], about["Config"]["Cmd"], about["Config"]["Env"], about["State"]["Status"])
+    [details] = json.loads(run("docker", "inspect", container))
+    return _Container(details["Image"], details["Config"]["Cmd"], details["Config"]["Env"], details["State"]["Status"])

@@ -1,4 +1,4 @@
-"""What a rolling upgrade needs from compose, systemd or plain processes."""
+"""The interface between a rolling upgrade and compose, systemd or plain processes."""
 
 from __future__ import annotations
 
@@ -13,41 +13,44 @@ COMMAND_TIMEOUT_S: Final = 600.0
 
 
 class Node(NamedTuple):
-    """`handle` is what the deployment knows it by: a service, a unit or a pid file."""
+    """A node to upgrade. `handle` is its compose service, systemd unit or pid file."""
 
     handle: str
     monitor_url: str
 
 
 class Deployment(Protocol):
-    """A build is an image ID, a virtual environment or an executable. Every method may raise CommandError."""
+    """Controls nodes. A build is an image ID, a virtual environment or an executable.
+
+    Any method may raise CommandError.
+    """
 
     def resolve(self, node: Node, build: str) -> str:
-        """A name of the build that does not change, unlike a tag or a link."""
+        """Resolve a tag or symlink to an immutable build identifier."""
 
     def current_build(self, node: Node) -> str:
-        """The build that the node runs. Also checks that the node can be replaced."""
+        """Return the node's running build, and check that the node can be replaced."""
 
     def version(self, node: Node, build: str) -> str:
-        """The output of that build's `natsfleet version --json`."""
+        """Return the output of the build's `natsfleet version --json`."""
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """Runs `natsfleet admin` beside the node."""
+        """Run `natsfleet admin` on the node's host."""
 
     def stop(self, node: Node) -> None:
-        """Starts lame duck mode and waits for the exit. Does nothing to a stopped node."""
+        """Start lame duck mode and wait for the node to exit. Do nothing if it is already stopped."""
 
     def start(self, node: Node, build: str) -> None:
-        """Starts a stopped node."""
+        """Start a stopped node with this build."""
 
     def exit_report(self, node: Node) -> str:
-        """Empty while the node runs; otherwise where its log is."""
+        """Return an empty string while the node is running, otherwise a pointer to its log."""
 
 
 def run(*command: str, environment: Mapping[str, str] | None = None, stdin: str = "") -> str:
-    """The command's output. Raises CommandError with its last messages if it fails."""
+    """Run a command and return its stdout. On failure, raise CommandError with the end of its stderr."""
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command,
             env=environment,
             input=stdin,
@@ -58,6 +61,8 @@ def run(*command: str, environment: Mapping[str, str] | None = None, stdin: str 
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise CommandError(f"cannot run `{shlex.join(command)}`: {error}") from None
-    if done.returncode:
-        raise CommandError(f"`{shlex.join(command)}` failed with code {done.returncode}: {done.stderr.strip()[-1000:]}")
-    return done.stdout.strip()
+    if result.returncode:
+        raise CommandError(
+            f"`{shlex.join(command)}` failed with code {result.returncode}: {result.stderr.strip()[-1000:]}"
+        )
+    return result.stdout.strip()

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import TypedDict
 
-from services.shared.runtime.durable_file import replace_durably
+from services.shared.files.atomic_write import write_atomically
 from services.tools.command import CommandError
 
 
@@ -21,7 +21,7 @@ class Launch(TypedDict):
 
 
 class Journal:
-    """Nodes go by their handles. The file is private, since a process's environment may hold secrets."""
+    """Upgrade progress, keyed by node handle. Only the owner can read the file, since environments may hold secrets."""
 
     def __init__(self, path: Path) -> None:
         self._path = path.absolute()
@@ -40,11 +40,11 @@ class Journal:
                 raise CommandError(f"{path} is not the state file of a rolling upgrade: {error}") from None
 
     def save(self) -> None:
-        """Replaces the file atomically."""
+        """Replace the state file atomically."""
         saved = {
             "previous": self.previous,
             "replacing": self.replacing,
             "is_finished": self.is_finished,
             "launches": {} if self.is_finished else self.launches,
         }
-        replace_durably(str(self._path), json.dumps(saved, indent=2).encode())
+        write_atomically(str(self._path), json.dumps(saved, indent=2).encode())

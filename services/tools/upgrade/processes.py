@@ -18,22 +18,25 @@ from services.tools.upgrade.journal import Launch
 
 
 class Processes:
-    """A `Deployment`. A handle is a pid file. `launches` belongs to the journal, so a stopped node can be started later."""
+    """A `Deployment` whose handles are pid files.
+
+    The journal persists `launches`, so a later run can start a stopped node.
+    """
 
     def __init__(self, launches: dict[str, Launch]) -> None:
         self._launches = launches
         self._started: dict[Node, subprocess.Popen[bytes]] = {}
 
     def resolve(self, node: Node, build: str) -> str:
-        """The real path of a `natsfleet` executable."""
+        """Return the real path of a `natsfleet` executable."""
         path = os.path.realpath(shutil.which(build) or build)
         if os.path.basename(path) != PRODUCT or not os.path.isfile(path):
             raise CommandError(f"{build} is not an executable named {PRODUCT}")
         return path
 
     def current_build(self, node: Node) -> str:
-        """Also records how the node was started."""
-        if (pid := _pid(node)) is None:
+        """Return the running executable and record how it was started."""
+        if (pid := _read_pid(node)) is None:
             raise CommandError(f"{node.handle} does not name a running server")
         self._launches[node.handle] = _read_launch(
             Path(f"/proc/{pid}"), fallback_log=os.path.abspath(f"{node.handle}.log")
@@ -41,25 +44,25 @@ class Processes:
         return self._launches[node.handle]["build"]
 
     def version(self, node: Node, build: str) -> str:
-        """Runs the executable."""
+        """Query the executable's version."""
         return run(build, "version", "--json")
 
     def admin(self, node: Node, arguments: Sequence[str]) -> str:
-        """The NATS variables of this shell or, failing those, of the node name the system user."""
+        """Run `natsfleet admin` with this shell's NATS variables, falling back to the node's."""
         launch = self._launches[node.handle]
         return run(launch["build"], "admin", *arguments, environment=launch["environment"] | dict(os.environ))
 
     def stop(self, node: Node) -> None:
-        """Sends SIGUSR2."""
-        if (pid := _pid(node)) is None:
+        """Send SIGUSR2 and wait for the process to exit."""
+        if (pid := _read_pid(node)) is None:
             return
         with suppress(ProcessLookupError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
             signal.pidfd_send_signal(process.fileno(), signal.SIGUSR2)
             if not select.select([process], [], [], COMMAND_TIMEOUT_S)[0]:
-                raise CommandError(f"process {pid} still runs {COMMAND_TIMEOUT_S:.0f} s after SIGUSR2")
+                raise CommandError(f"process {pid} is still running {COMMAND_TIMEOUT_S:.0f} s after SIGUSR2")
 
     def start(self, node: Node, build: str) -> None:
-        """With the old arguments, environment, directory and log, detached from this terminal."""
+        """Start a detached process with the previous arguments, environment, directory and log."""
         launch = self._launches[node.handle]
         launch["build"] = build
         with open(launch["log"], "ab") as log:
@@ -74,13 +77,13 @@ class Processes:
             )
 
     def exit_report(self, node: Node) -> str:
-        """For a node that `start` has started."""
+        """Report the exit of a node launched by `start`."""
         code = self._started[node].poll()
         return "" if code is None else f"exit code {code}, see {self._launches[node.handle]['log']}"
 
 
-def _pid(node: Node) -> int | None:
-    """None if the file is missing or stale."""
+def _read_pid(node: Node) -> int | None:
+    """Return the node's PID, or None if the pid file is missing or stale."""
     with suppress(FileNotFoundError, ProcessLookupError, ValueError):
         pid = int(Path(node.handle).read_text())
         name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(") ")
@@ -92,24 +95,22 @@ def _pid(node: Node) -> int | None:
 def _read_launch(proc: Path, *, fallback_log: str) -> Launch:
     if proc.stat().st_uid != os.geteuid():
         raise CommandError(f"process {proc.name} belongs to another user; run this command as that user")
-    words, variables = (
+    argv, variables = (
         os.fsdecode((proc / name).read_bytes()).rstrip("\0").split("\0") for name in ("cmdline", "environ")
     )
-    index = next(
-        (index for index, word in enumerate(words) if os.path.basename(word) in (PRODUCT, SERVER_PROGRAM)), None
-    )
+    index = next((index for index, arg in enumerate(argv) if os.path.basename(arg) in (PRODUCT, SERVER_PROGRAM)), None)
     if index is None:
         raise CommandError(f"process {proc.name} was not started by a {PRODUCT} executable")
-    arguments = words[index + 1 :]
-    if any("@" in word or word.lstrip("-").partition("=")[0] in ("user", "pass", "auth") for word in arguments):
+    arguments = argv[index + 1 :]
+    if any("@" in arg or arg.lstrip("-").partition("=")[0] in ("user", "pass", "auth") for arg in arguments):
         raise CommandError(
             f"process {proc.name} has hidden the credentials in its arguments; move them to its configuration"
         )
     directory, log = (proc / "cwd").resolve(), (proc / "fd/2").resolve()
     return Launch(
-        build=str((directory / words[index]).resolve().with_name(PRODUCT)),
-        arguments=["server", *arguments] if words[index].endswith(SERVER_PROGRAM) else arguments,
-        environment={name: value for name, _, value in (each.partition("=") for each in variables if each)},
+        build=str((directory / argv[index]).resolve().with_name(PRODUCT)),
+        arguments=["server", *arguments] if argv[index].endswith(SERVER_PROGRAM) else arguments,
+        environment={name: value for name, _, value in (variable.partition("=") for variable in variables if variable)},
         directory=str(directory),
         log=str(log) if log.is_file() else fallback_log,
     )

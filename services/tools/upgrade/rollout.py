@@ -1,4 +1,4 @@
-"""Replaces nodes one at a time. An upgrade, a resumed upgrade and a rollback differ only in the builds they want."""
+"""Replaces nodes one at a time. An upgrade, a resumed upgrade and a rollback differ only in their target builds."""
 
 from __future__ import annotations
 
@@ -10,18 +10,28 @@ from typing import Final
 
 from services.tools.command import CommandError, progress
 from services.tools.probe import probe
-from services.tools.upgrade.checks import BuildInfo, Tolerances, Verdict, build_objection, read_verdict, stop_objection
+from services.tools.upgrade.checks import (
+    BuildInfo,
+    Tolerances,
+    Verdict,
+    check_build_compatible,
+    check_can_stop,
+    parse_verdict,
+)
 from services.tools.upgrade.deployment import Deployment, Node
 from services.tools.upgrade.journal import Journal
 
 POLL_S: Final = 0.25
 PROGRESS_S: Final = 5.0
 PREFLIGHT_S: Final = 5.0
-"""Long enough for an election. A cluster that is unhealthy for longer is refused before any change."""
+"""Long enough for an election.
+
+If the cluster stays unhealthy for longer, the rollout fails before changing anything.
+"""
 
 
 class Rollout:
-    """`timeout_s` bounds each wait for the cluster."""
+    """Drives an upgrade or rollback. `timeout_s` bounds each wait for the cluster."""
 
     def __init__(
         self,
@@ -41,53 +51,53 @@ class Rollout:
         self._timeout_s = timeout_s
 
     def upgrade(self, build: str, *, dry_run: bool) -> None:
-        """Brings all nodes to one build."""
+        """Upgrade all nodes to `build`."""
         current = self._preflight()
-        wanted = {node: self._deployment.resolve(node, build) for node in self._nodes}
-        if self._journal.is_finished and wanted != current:
-            self._journal.previous = {node.handle: each for node, each in current.items()}
-        self._roll(current, wanted, dry_run=dry_run)
+        targets = {node: self._deployment.resolve(node, build) for node in self._nodes}
+        if self._journal.is_finished and targets != current:
+            self._journal.previous = {node.handle: old_build for node, old_build in current.items()}
+        self._roll(current, targets, dry_run=dry_run)
 
     def roll_back(self, *, dry_run: bool) -> None:
-        """Brings each node to the build that it ran before the last upgrade."""
+        """Return each node to the build that it ran before the last upgrade."""
         previous = self._journal.previous
         if unknown := [node.handle for node in self._nodes if node.handle not in previous]:
             raise CommandError(f"the state file has no earlier build of {', '.join(unknown)}; name one with --to")
         self._roll(self._preflight(), {node: previous[node.handle] for node in self._nodes}, dry_run=dry_run)
 
     def finalize(self, *, dry_run: bool) -> None:
-        """Lets the cluster write its newest format."""
+        """Allow the cluster to write its newest store format."""
         if not self._journal.is_finished:
             raise CommandError("finish or roll back the upgrade before finalizing")
         self._preflight()
         progress("Would finalize the stored format" if dry_run else self._admin(self._nodes[0], "finalize"))
 
     def _preflight(self) -> dict[Node, str]:
-        """The builds of all nodes but the one that an earlier run left unfinished."""
+        """Check health and return each node's build, skipping a node whose replacement was interrupted."""
         nodes, current = [node for node in self._nodes if node.handle != self._journal.replacing], {}
-        # With that node down, an R2 stream makes the others unhealthy too.
+        # Skip the health checks when resuming: with one node down, an R2 stream makes the others unhealthy too.
         for node in () if self._journal.replacing else nodes:
             self._wait(f"{node.handle} is not healthy", partial(_health_problem, node), PREFLIGHT_S)
         for node in nodes:
             current[node] = self._deployment.current_build(node)
         return current
 
-    def _roll(self, current: Mapping[Node, str], wanted: Mapping[Node, str], *, dry_run: bool) -> None:
-        pending = [node for node in self._nodes if current.get(node) != wanted[node]]
+    def _roll(self, current: Mapping[Node, str], targets: Mapping[Node, str], *, dry_run: bool) -> None:
+        pending = [node for node in self._nodes if current.get(node) != targets[node]]
         for node in pending:
-            version = self._check_build(node, wanted[node])
-            progress(f"{node.handle}: {current.get(node, 'interrupted')} -> {wanted[node]} ({version})")
+            version = self._check_build(node, targets[node])
+            progress(f"{node.handle}: {current.get(node, 'interrupted')} -> {targets[node]} ({version})")
             if not self._journal.replacing:
                 self._wait_until_safe(node, PREFLIGHT_S)
                 self._admin(node, "check")
-            for stream in _verdict(node)["would_pause"]:
+            for stream in _fetch_verdict(node)["would_pause"]:
                 progress(f"  R1 stream '{stream['account']} > {stream['stream']}' pauses during the restart")
         if dry_run:
             return progress(f"Dry run: {len(pending)} node(s) would be replaced.")
         for number, node in enumerate(pending, 1):
             progress(f"[{number}/{len(pending)}] {node.handle}")
             try:
-                self._replace(node, wanted[node])
+                self._replace(node, targets[node])
             except CommandError as error:
                 raise CommandError(
                     f"{error}\nNo further node was touched. Run again to resume, or use --rollback."
@@ -104,7 +114,7 @@ class Rollout:
         except ValueError:
             raise CommandError(f"{build} has no `version --json`, so it cannot be rolled out node by node") from None
         for other in self._nodes:
-            if reason := build_objection(info, _verdict(other)):
+            if reason := check_build_compatible(info, _fetch_verdict(other)):
                 raise CommandError(f"refusing {build}: {reason}")
         return f"version {info['version']}"
 
@@ -121,7 +131,7 @@ class Rollout:
         if probe(f"{node.monitor_url}/healthz?js-enabled-only=true").status == 200:
             self._deployment.start(node, build)
             raise CommandError(
-                f"{node.monitor_url} answered while {node.handle} was stopped, so it is another node's URL"
+                f"{node.monitor_url} responded while {node.handle} was stopped, so it is another node's URL"
             )
         progress("  starting")
         self._deployment.start(node, build)
@@ -137,33 +147,33 @@ class Rollout:
         progress("  caught up")
 
     def _wait_until_safe(self, node: Node, timeout_s: float) -> None:
-        def objection() -> str:
-            verdict = _verdict(node)
+        def find_blocker() -> str:
+            verdict = _fetch_verdict(node)
             is_down_already = node.handle == self._journal.replacing and verdict["error"]
-            return "" if is_down_already else stop_objection(verdict, self._tolerances)
+            return "" if is_down_already else check_can_stop(verdict, self._tolerances)
 
-        self._wait(f"{node.handle} is not safe to stop", objection, timeout_s)
+        self._wait(f"{node.handle} is not safe to stop", find_blocker, timeout_s)
 
-    def _wait(self, what: str, problem: Callable[[], str], timeout_s: float) -> None:
-        start_s = shown_s = time.monotonic()
+    def _wait(self, label: str, problem: Callable[[], str], timeout_s: float) -> None:
+        start_s = reported_s = time.monotonic()
         while reason := problem():
             now_s = time.monotonic()
             if now_s - start_s >= timeout_s:
-                raise CommandError(f"{what}: {reason}")
-            if now_s - shown_s >= PROGRESS_S:
-                shown_s = now_s
-                progress(f"  waiting, {what}: {reason}")
+                raise CommandError(f"{label}: {reason}")
+            if now_s - reported_s >= PROGRESS_S:
+                reported_s = now_s
+                progress(f"  waiting, {label}: {reason}")
             time.sleep(POLL_S)
 
     def _admin(self, node: Node, action: str) -> str:
-        verdict = _verdict(node)
+        verdict = _fetch_verdict(node)
         if verdict["error"]:
             raise CommandError(f"{node.handle}: {verdict['error']}")
         return self._deployment.admin(node, [action, "--", verdict["server"]])
 
 
-def _verdict(node: Node) -> Verdict:
-    return read_verdict(probe(f"{node.monitor_url}/safe-to-stop"))
+def _fetch_verdict(node: Node) -> Verdict:
+    return parse_verdict(probe(f"{node.monitor_url}/safe-to-stop"))
 
 
 def _health_problem(node: Node) -> str:

@@ -1,4 +1,4 @@
-"""A small real role: greets every connection with its pid and echoes what it is sent. Speaks the control protocol."""
+"""A minimal role that implements the control protocol, sends its PID on each connection and echoes its input."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import socket
 
 import trio
 
-from services.shared.runtime.control import ControlChannel, Finished, LameDuck, Ready, Reload, Stop, TookOver
-from services.shared.runtime.control_loop import Order, run_control
-from services.shared.runtime.role_plan import RolePlan
+from services.shared.process.control import ControlChannel, Finished, LameDuck, Ready, Reload, ReloadAck, Stop
+from services.shared.process.control_task import SupervisorCommand, run_control
+from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
 
 
@@ -26,42 +26,42 @@ class _Echo:
         self.channel = ControlChannel(plan.control)
         self.log = Logger(self.channel.send_log, debug=plan.options.log.debug)
         self.connections = 0
-        self.accepting = trio.CancelScope()
-        self.everything = trio.CancelScope()
-        self.is_lame = False
+        self.accept_scope = trio.CancelScope()
+        self.root_scope = trio.CancelScope()
+        self.is_lame_duck = False
 
     async def serve(self) -> None:
-        with self.everything:
+        with self.root_scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.obey)
+                nursery.start_soon(self.run_control_channel)
                 nursery.start_soon(self.accept, nursery)
                 await trio.lowlevel.checkpoint()
                 self.channel.send(Ready(ports={"extra": 7}))
 
-    async def obey(self) -> None:
-        await run_control(self.channel, self.on_order, options=self.plan.options)
-        self.everything.cancel()
+    async def run_control_channel(self) -> None:
+        await run_control(self.channel, self.on_command, options=self.plan.options)
+        self.root_scope.cancel()
 
-    async def on_order(self, order: Order) -> None:
-        match order:
+    async def on_command(self, command: SupervisorCommand) -> None:
+        match command:
             case Stop():
                 self.log.info(f"{self.plan.role} stops")
-                self.everything.cancel()
+                self.root_scope.cancel()
             case LameDuck():
-                self.is_lame = True
-                self.accepting.cancel()
+                self.is_lame_duck = True
+                self.accept_scope.cancel()
                 self.finish_if_idle()
             case Reload():
-                self.log.info(f"{self.plan.role} reloads {order.options.max_payload_bytes}")
-                self.channel.send(TookOver(loaded_at_ns=order.loaded_at_ns))
+                self.log.info(f"{self.plan.role} reloads {command.options.max_payload_bytes}")
+                self.channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
 
     def finish_if_idle(self) -> None:
-        if self.is_lame and self.connections == 0:
+        if self.is_lame_duck and self.connections == 0:
             self.channel.send(Finished())
 
     async def accept(self, nursery: trio.Nursery) -> None:
         listening = trio.socket.from_stdlib_socket(socket.socket(fileno=self.plan.sockets["nats"]))
-        with self.accepting, listening:
+        with self.accept_scope, listening:
             while True:
                 connection, _ = await listening.accept()
                 nursery.start_soon(self.echo, trio.SocketStream(connection))
@@ -70,7 +70,7 @@ class _Echo:
         self.connections += 1
         try:
             async with stream:
-                facts = {"pid": os.getpid(), "server_id": self.plan.identity.server_id, "fds": _descriptors()}
+                facts = {"pid": os.getpid(), "server_id": self.plan.identity.server_id, "fds": _list_open_fds()}
                 await stream.send_all(json.dumps(facts).encode() + b"\n")
                 async for data in stream:
                     if data.startswith(b"log "):
@@ -87,11 +87,11 @@ class _Echo:
             self.finish_if_idle()
 
 
-def _descriptors() -> list[str]:
-    found = []
+def _list_open_fds() -> list[str]:
+    targets = []
     for name in os.listdir("/proc/self/fd"):
         try:
-            found.append(os.readlink(f"/proc/self/fd/{name}"))
+            targets.append(os.readlink(f"/proc/self/fd/{name}"))
         except OSError:
             continue
-    return sorted(found)
+    return sorted(targets)

@@ -1,7 +1,7 @@
-"""A role that knows that trying again would not help."""
+"""A role that reports a permanent startup failure."""
 
-from services.shared.runtime.control import ControlChannel, Failed
-from services.shared.runtime.role_plan import RolePlan
+from services.shared.process.control import ControlChannel, Failed
+from services.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

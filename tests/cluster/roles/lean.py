@@ -1,10 +1,10 @@
-"""A role that imports next to nothing: what remains of its start is the supervisor's share."""
+"""A role with minimal imports, so that its startup time reflects the supervisor's overhead."""
 
 import os
 import select
 
-from services.shared.runtime.control import ControlChannel, Ready
-from services.shared.runtime.role_plan import RolePlan
+from services.shared.process.control import ControlChannel, Ready
+from services.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

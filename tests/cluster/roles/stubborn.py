@@ -1,9 +1,9 @@
-"""A role that gets ready and then obeys nothing."""
+"""A role that reports readiness and then ignores all control commands."""
 
 import threading
 
-from services.shared.runtime.control import ControlChannel, Ready
-from services.shared.runtime.role_plan import RolePlan
+from services.shared.process.control import ControlChannel, Ready
+from services.shared.process.role_plan import RolePlan
 
 
 def run(plan: RolePlan) -> int:

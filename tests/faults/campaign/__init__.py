@@ -1,1 +1,1 @@
-"""Faults under load, and afterwards every node is asked for everything: what J1 to J6 are made of."""
+"""Building blocks of J1 to J6: inject faults under load, then verify the data on every node."""

@@ -1,4 +1,4 @@
-"""What publishers tried, what of it was acknowledged, and whether what is read agrees with that."""
+"""Records attempted and acknowledged publishes, and checks a stream's contents against them."""
 
 from __future__ import annotations
 
@@ -6,48 +6,48 @@ from collections import Counter
 from collections.abc import Iterable
 
 Value = tuple[int, int]
-"""A publisher's number, and its count: it sends each only once."""
+"""Publisher ID and counter. Each value is sent only once."""
 
 
 class Ledger:
-    """All that was sent and acknowledged."""
+    """All attempted and acknowledged publishes."""
 
     def __init__(self, publishers: int) -> None:
-        self.tried = [0] * publishers
-        """Of each publisher, how many it has sent: its counts are below."""
+        self.attempted = [0] * publishers
+        """Number of messages sent by each publisher, which is also its next counter."""
         self.acked: set[Value] = set()
 
-    def judge(self, values: Iterable[Value]) -> Verdict:
-        """Compares what was read with what should be there."""
+    def verify(self, values: Iterable[Value]) -> Discrepancies:
+        """Compare the values read from the stream with the ledger."""
         read = Counter(values)
         lost = sorted(self.acked - read.keys())
-        return Verdict(
+        return Discrepancies(
             acked=len(self.acked),
             read=len(read),
             lost=lost,
-            unexpected=sorted(value for value in read if value[1] >= self.tried[value[0]]),
-            repeated=sorted(value for value, times in read.items() if times > 1),
+            unexpected=sorted(value for value in read if value[1] >= self.attempted[value[0]]),
+            duplicates=sorted(value for value, times in read.items() if times > 1),
         )
 
 
-class Verdict:
-    """What is wrong with what was read; false when nothing is."""
+class Discrepancies:
+    """Lost, unexpected and duplicate values. Falsy if there are none."""
 
     def __init__(
-        self, *, acked: int, read: int, lost: list[Value], unexpected: list[Value], repeated: list[Value]
-    ) -> None:  # fmt: skip
+        self, *, acked: int, read: int, lost: list[Value], unexpected: list[Value], duplicates: list[Value]
+    ) -> None:
         self.acked, self.read = acked, read
-        self.lost, self.unexpected, self.repeated = lost, unexpected, repeated
+        self.lost, self.unexpected, self.duplicates = lost, unexpected, duplicates
 
     def __bool__(self) -> bool:
-        return bool(self.lost or self.unexpected or self.repeated)
+        return bool(self.lost or self.unexpected or self.duplicates)
 
     def __str__(self) -> str:
         return (
-            f"acked {self.acked}, read {self.read}, lost {_few(self.lost)}, unexpected {_few(self.unexpected)}, "
-            f"repeated {_few(self.repeated)}"
+            f"acked {self.acked}, read {self.read}, lost {_summarize(self.lost)}, unexpected {_summarize(self.unexpected)}, "
+            f"repeated {_summarize(self.duplicates)}"
         )
 
 
-def _few(values: list[Value]) -> str:
+def _summarize(values: list[Value]) -> str:
     return f"{len(values)} ({values[0]} to {values[-1]})" if values else "0"

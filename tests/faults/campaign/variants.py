@@ -1,4 +1,4 @@
-"""Which variants of a test are run: the first as part of all tests, all of them at length."""
+"""Selects the variants of a fault test to run."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ from tests.faults.lengths import cycles
 Variant = TypeVar("Variant")
 
 
-def variants(*known: Variant) -> Sequence[Variant]:
-    """All of these when tests go on for longer, else only the first."""
-    return known if cycles(0) else known[:1]
+def variants(*choices: Variant) -> Sequence[Variant]:
+    """Return all variants in a long run, otherwise only the first."""
+    return choices if cycles(0) else choices[:1]

@@ -1,4 +1,4 @@
-"""The outside suites we run: what tests each has, how one test is run, and how its outcome is read."""
+"""Adapters for the client libraries' test suites: list the tests, run one, and interpret its result."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from typing import Protocol
 RELEASE = "v2.15.1"
 PYTHON_TESTS = "nats/tests"
 SERVERS_LOG = "servers.log"
-COLOUR = re.compile(r"\x1b\[[0-9;]*m")
-NATS_C_TROUBLE = re.compile(r"^#.*FAILED$|^@@.*@@$|^Error: .*", re.MULTILINE)
+ANSI_COLOR = re.compile(r"\x1b\[[0-9;]*m")
+NATS_C_FAILURE = re.compile(r"^#.*FAILED$|^@@.*@@$|^Error: .*", re.MULTILINE)
 PYTEST_SUMMARY = re.compile(r"^(?:FAILED|ERROR) \S+ - (.*)", re.MULTILINE)
 PYTEST_ERROR = re.compile(r"^E +(.*)", re.MULTILINE)
 
 
 class Verdict(Enum):
-    """How a test ended."""
+    """The result of a test run."""
 
     PASSED = "passed"
     FAILED = "failed"
@@ -29,34 +29,34 @@ class Verdict(Enum):
 
 
 class Suite(Protocol):
-    """One outside suite. `name` is also the name of its list."""
+    """An external test suite. `name` is also the name of its test list file."""
 
     name: str
 
-    def all_names(self) -> list[str]:
-        """Every test of the suite, as its list names it."""
+    def list_tests(self) -> list[str]:
+        """Return the names of all tests in the suite."""
 
     def command(self, test: str) -> list[str]:
-        """How one test is run."""
+        """Return the command that runs one test."""
 
-    def work_folder(self, own: Path) -> Path:
-        """Where it is run; `own` is an empty folder for this test alone."""
+    def prepare_work_dir(self, test_dir: Path) -> Path:
+        """Return the working directory for a test. `test_dir` is an empty directory reserved for it."""
 
-    def log_flags(self, own: Path) -> list[str]:
-        """Flags that make every server log to `servers.log` in the test's own folder, where the suite does not itself."""
+    def log_flags(self, test_dir: Path) -> list[str]:
+        """Return server flags for logging to `servers.log` in `test_dir`, unless the suite sets up logging itself."""
 
     def environment(self) -> dict[str, str]:
-        """What its environment needs."""
+        """Return the extra environment variables that the suite needs."""
 
     def verdict(self, code: int, output: str) -> Verdict:
-        """What its exit code and output mean."""
+        """Derive the verdict from a test's exit code and output."""
 
     def reason(self, output: str) -> str:
-        """Why it failed, in one line, as its output tells; empty if that says nothing."""
+        """Extract a one-line failure reason from the output, or return an empty string."""
 
 
 class NatsC:
-    """The C client: its test program in a build folder, and the list beside its sources."""
+    """The nats.c suite: a test binary in a build directory, and the test list in the source tree."""
 
     name = "nats_c"
 
@@ -65,25 +65,25 @@ class NatsC:
         cache = (build / "CMakeCache.txt").read_text()
         source = re.search(r"^CMAKE_HOME_DIRECTORY:INTERNAL=(.*)$", cache, re.MULTILINE)
         if source is None or not self._program.exists():
-            raise SystemExit(f"wanted a build of the C client with tests in {build}")
-        self._folder = Path(source[1]) / "test"
+            raise SystemExit(f"expected a build of the C client with tests in {build}")
+        self._source_dir = Path(source[1]) / "test"
 
-    def all_names(self) -> list[str]:
-        return re.findall(r"^_test\((\w+)\)", (self._folder / "list_test.txt").read_text(), re.MULTILINE)
+    def list_tests(self) -> list[str]:
+        return re.findall(r"^_test\((\w+)\)", (self._source_dir / "list_test.txt").read_text(), re.MULTILINE)
 
     def command(self, test: str) -> list[str]:
         return [str(self._program), test]
 
-    def work_folder(self, own: Path) -> Path:
-        # A copy: its tests write files of fixed names where they run.
-        work = Path(shutil.copytree(self._folder, own / "work", ignore=shutil.ignore_patterns("*.c")))
-        # Its servers log to this file, which it removes at the end; one test reads it.
-        log = own / SERVERS_LOG
+    def prepare_work_dir(self, test_dir: Path) -> Path:
+        # Work on a copy, because the tests write fixed file names to their working directory.
+        work = Path(shutil.copytree(self._source_dir, test_dir / "work", ignore=shutil.ignore_patterns("*.c")))
+        # The suite's servers log to server.log, which one test reads and the suite deletes. The hard link preserves it.
+        log = test_dir / SERVERS_LOG
         log.touch()
         os.link(log, work / "server.log")
         return work
 
-    def log_flags(self, own: Path) -> list[str]:
+    def log_flags(self, test_dir: Path) -> list[str]:
         return []
 
     def environment(self) -> dict[str, str]:
@@ -93,12 +93,12 @@ class NatsC:
         return Verdict.PASSED if code == 0 and "ALL PASSED" in output else Verdict.FAILED
 
     def reason(self, output: str) -> str:
-        # The step that failed, the client's error, a crash: a failed step leaves callbacks behind that may crash later.
-        return "; ".join(match.strip() for match in NATS_C_TROUBLE.findall(COLOUR.sub("", output)))
+        # Report the failed step, the client error and any crash: a failed step leaves callbacks that may crash later.
+        return "; ".join(match.strip() for match in NATS_C_FAILURE.findall(ANSI_COLOR.sub("", output)))
 
 
 class NatsPy:
-    """The Python client: a checkout, and an interpreter that has pytest, pytest-asyncio, aiohttp and nkeys."""
+    """The nats.py suite: a checkout, and an interpreter with pytest, pytest-asyncio, aiohttp and nkeys."""
 
     name = "nats_py"
 
@@ -106,9 +106,9 @@ class NatsPy:
         self._checkout = checkout
         self._python = python
         if not (checkout / PYTHON_TESTS / "test_client.py").exists():
-            raise SystemExit(f"wanted a checkout of the Python client in {checkout}")
+            raise SystemExit(f"expected a checkout of the Python client in {checkout}")
 
-    def all_names(self) -> list[str]:
+    def list_tests(self) -> list[str]:
         listed = subprocess.run(
             [*self._pytest(), "--collect-only", "-q", PYTHON_TESTS],
             cwd=self._checkout,
@@ -122,12 +122,12 @@ class NatsPy:
     def command(self, test: str) -> list[str]:
         return [*self._pytest(), "-q", f"{PYTHON_TESTS}/{test}"]
 
-    def work_folder(self, own: Path) -> Path:
-        # The checkout: configuration files of its tests name certificates from there, and nothing is written.
+    def prepare_work_dir(self, test_dir: Path) -> Path:
+        # Run in the checkout: the tests use relative certificate paths and write no files.
         return self._checkout
 
-    def log_flags(self, own: Path) -> list[str]:
-        return ["-l", str(own / SERVERS_LOG)]
+    def log_flags(self, test_dir: Path) -> list[str]:
+        return ["-l", str(test_dir / SERVERS_LOG)]
 
     def environment(self) -> dict[str, str]:
         source = str(self._checkout / "nats" / "src")
@@ -139,10 +139,10 @@ class NatsPy:
         return Verdict.PASSED if re.search(r"\b1 passed\b", output) else Verdict.SKIPPED
 
     def reason(self, output: str) -> str:
-        told = PYTEST_SUMMARY.search(output) or PYTEST_ERROR.search(output)
-        return told[1].strip() if told else ""
+        failure = PYTEST_SUMMARY.search(output) or PYTEST_ERROR.search(output)
+        return failure[1].strip() if failure else ""
 
     def _pytest(self) -> list[str]:
-        # One of its tests relies on another one having imported unittest.mock.
+        # One test relies on another having imported unittest.mock.
         start = "import sys, unittest.mock, pytest; sys.exit(pytest.main(sys.argv[1:]))"
         return [self._python, "-c", start, "-p", "no:cacheprovider", "-o", "asyncio_mode=auto"]

@@ -1,7 +1,7 @@
-"""A command in a world of its own: private network, process ids and /etc/hosts, all gone when it ends.
+"""Run a command in private network, PID and mount namespaces that are destroyed when it exits.
 
-The suites use fixed ports and leave servers behind when a test fails; inside, that harms nobody. `localhost` names both
-127.0.0.1 and ::1 there, as some tests expect. Needs Linux namespaces (util-linux and iproute2) and root.
+The suites use fixed ports and leak servers when a test fails. Inside, `localhost` resolves to both 127.0.0.1 and ::1,
+as some tests expect. Requires util-linux, iproute2 and root.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ HOSTS = "127.0.0.1 localhost\n::1 localhost\n"
 SETUP = 'ip link set lo up && mount --bind "$0" /etc/hosts && exec "$@"'
 
 
-def isolated(command: Sequence[str], *, folder: Path) -> list[str]:
-    """The command line that runs `command` isolated; `folder` holds the hosts file."""
+def isolated(command: Sequence[str], *, directory: Path) -> list[str]:
+    """Wrap `command` so that it runs isolated. The hosts file is written to `directory`."""
     missing = [tool for tool in ("unshare", "ip") if shutil.which(tool) is None]
     if missing:
-        raise SystemExit(f"wanted {missing}. Debian/Ubuntu: apt-get install util-linux iproute2")
-    hosts = folder / "hosts"
+        raise SystemExit(f"missing tools: {missing}. Debian/Ubuntu: apt-get install util-linux iproute2")
+    hosts = directory / "hosts"
     if not hosts.exists():
         hosts.write_text(HOSTS)
     user = [] if os.geteuid() == 0 else ["--map-root-user"]

@@ -1,4 +1,4 @@
-"""Notes one server start in the file that `SUITE_STARTS` names. Run by the shim."""
+"""Record one server start in the file named by `SUITE_STARTS`. The shim runs this module."""
 
 from __future__ import annotations
 
@@ -6,14 +6,14 @@ import json
 import os
 import sys
 
-from tests.interop.suites.shim import config_text
+from tests.interop.suites.shim import read_config
 
 
 def main() -> None:
-    """Appends one JSON line: the flags and the configuration."""
+    """Append one JSON line with the server's flags and configuration."""
     arguments = sys.argv[1:]
     with open(os.environ["SUITE_STARTS"], "a") as starts:
-        starts.write(json.dumps({"arguments": arguments, "config": config_text(arguments)}) + "\n")
+        starts.write(json.dumps({"arguments": arguments, "config": read_config(arguments)}) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""A node: the real control plane of the role that keeps streams, over a simulated stream thread."""
+"""A simulated node: the real JetStream control plane on top of a simulated stream worker."""
 
 from __future__ import annotations
 
@@ -11,126 +11,151 @@ from typing import Any
 
 import trio
 
-from services.jetstream_node.accounts import Account
-from services.jetstream_node.answers_loop import ANSWER_TAG
-from services.jetstream_node.assembly import ASK_TAG, HELLO_TAG, Assembly
-from services.jetstream_node.file_keys import FileKeys
-from services.jetstream_node.foundation import Foundation
-from services.jetstream_node.nodes.node_file import NodeFile
-from services.jetstream_node.refusals import Refusal
+from services.jetstream_node.components import ANNOUNCEMENT_TAG, RPC_TAG, Components
+from services.jetstream_node.resources import NodeResources
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.encryption import FileKeys
+from services.jetstream_node.storage.node_file import NodeFile
+from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.transport.requester import RESPONSE_TAG
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, AccountNumbers
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery
-from services.shared.member.accounts import GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, AccountNumbers
-from services.shared.runtime.role_plan import Identity
+from services.shared.process.role_plan import Identity
 from services.shared.telemetry.log import Logger
-from tests.property.meta.groups import Groups
-from tests.property.meta.thread import SimulatedThread
+from tests.property.meta.raft_model import RaftModel
+from tests.property.meta.stream_worker import SimulatedWorker
 
-ROOM_BYTES = 1 << 40
+CAPACITY_BYTES = 1 << 40
 Send = Callable[[int, int, bytes, bytes, bytes], None]
-"""From which node, account, subject, reply, body."""
+"""Arguments: sending node, account, subject, reply, body."""
 
 
 class Node:
-    """One node with its directory; it can be killed and started again."""
+    """A node with a persistent directory that can be killed and restarted."""
 
     def __init__(
-        self, name: str, folder: Path, groups: Groups, dice: random.Random, *, count: int, send: Send,
-        tell: Callable[[str], None],
-    ) -> None:  # fmt: skip
+        self,
+        name: str,
+        directory: Path,
+        groups: RaftModel,
+        rng: random.Random,
+        *,
+        count: int,
+        send: Send,
+        on_log: Callable[[str], None],
+    ) -> None:
         self.name = name
-        self._folder = folder
+        self._directory = directory
         self._groups = groups
-        self._dice = dice
+        self._rng = rng
         self._count = count
         self._send = send
-        self._tell = tell
-        folder.mkdir()
-        self.number = self._file().number
-        self._life = dice.getrandbits(31) | 1
+        self._on_log = on_log
+        directory.mkdir()
+        self.number = self._file().node_id
+        self._storage_epoch = rng.getrandbits(31) | 1
         self._starts = 0
         self._scope = trio.CancelScope()
-        self.thread: SimulatedThread | None = None
-        self.parts: Assembly
+        self.thread: SimulatedWorker | None = None
+        self.parts: Components
 
     @property
     def server_id(self) -> str:
-        """Another one at each start."""
+        """The server ID, which changes on every restart."""
         return f"{self.name}-{self._starts}"
 
     def _file(self) -> NodeFile:
-        return NodeFile(str(self._folder), name=self.name, has_others=True, keys=FileKeys(), warn=self._tell)
+        return NodeFile(str(self._directory), name=self.name, clustered=True, keys=FileKeys(), warn=self._on_log)
 
     def _publish(self, messages: Sequence[tuple[int, bytes, bytes, int, bytes]]) -> None:
-        """What the engine would send: account, subject, reply, length of the header block, message."""
+        """Stand in for the engine's publish. Each message is (account, subject, reply, header length, data)."""
         for account, subject, reply, header_bytes, message in messages:
             self._send(self.number, account, subject, reply, message[header_bytes:])
 
     def kill(self) -> None:
-        """Its process ends at once."""
+        """Simulate a process crash."""
         self._scope.cancel()
         if self.thread is not None:
             self.thread.close()
             self.thread = None
 
     async def run(self) -> None:
-        """Starts, and serves until it is killed."""
+        """Start the node and serve until it is killed."""
         self._starts += 1
         self._scope = trio.CancelScope()
-        self.thread = SimulatedThread(self._groups, self._dice, me=(self.number, self._life))
+        self.thread = SimulatedWorker(self._groups, self._rng, peer_id=(self.number, self._storage_epoch))
         with self._scope:
             await self._serve(self._assemble(self.thread))
 
-    def _assemble(self, thread: SimulatedThread) -> Assembly:
-        settings = JetStreamOptions(max_memory_bytes=ROOM_BYTES, max_file_bytes=ROOM_BYTES)
+    def _assemble(self, thread: SimulatedWorker) -> Components:
+        settings = JetStreamOptions(max_memory_bytes=CAPACITY_BYTES, max_file_bytes=CAPACITY_BYTES)
         options = Options(jetstream=settings, cluster=ClusterOptions(name="C1", port=1))
-        log = Logger(lambda level, text: self._tell(f"{self.name} [{level}] {text}"), debug=True)
+        log = Logger(lambda level, text: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
         views = SimpleNamespace(is_subscribed=lambda account, subject: True)
         engine: Any = SimpleNamespace(publish=self._publish, views=views)
-        stands_on: Any = thread
-        foundation = Foundation(
-            log=log, engine=engine, thread=stands_on, numbers=AccountNumbers(), directory=str(self._folder),
-            file=self._file(), keys=FileKeys(), memory_bytes=ROOM_BYTES, file_bytes=ROOM_BYTES, held=0,
-        )  # fmt: skip
+        worker: Any = thread
+        core = NodeResources(
+            log=log,
+            engine=engine,
+            worker=worker,
+            numbers=AccountNumbers(),
+            directory=str(self._directory),
+            node_file=self._file(),
+            keys=FileKeys(),
+            memory_bytes=CAPACITY_BYTES,
+            file_bytes=CAPACITY_BYTES,
+            lock_fd=0,
+        )
         accounts = {
-            foundation.numbers.number(name): Account(
-                name, foundation.numbers.number(name), is_system=name == SYSTEM_ACCOUNT,
+            core.numbers.number(name): Account(
+                name,
+                core.numbers.number(name),
+                is_system=name == SYSTEM_ACCOUNT,
                 limits=AccountJetStream() if name == GLOBAL_ACCOUNT else None,
             )
             for name in (GLOBAL_ACCOUNT, SYSTEM_ACCOUNT)
-        }  # fmt: skip
-        self.parts = Assembly(
-            foundation, options, settings, identity=Identity(server_id=self.server_id, server_name=self.name, xkey=""),
-            accounts=accounts, cluster="C1", publish=lambda *message: self._send(self.number, *message),
-            tell=lambda account, advisory: None, expected=lambda: self._count, turns=trio.Lock(), alone=False,
-        )  # fmt: skip
-        self.parts.api.listen(stands_on, accounts)
+        }
+        self.parts = Components(
+            core,
+            options,
+            settings,
+            identity=Identity(server_id=self.server_id, server_name=self.name, xkey=""),
+            accounts=accounts,
+            cluster="C1",
+            publish=lambda *message: self._send(self.number, *message),
+            advise=lambda account, advisory: None,
+            expected_nodes=lambda: self._count,
+            meta_lock=trio.Lock(),
+            standalone=False,
+        )
+        self.parts.api.listen(worker, accounts)
         return self.parts
 
-    async def _serve(self, parts: Assembly) -> None:
+    async def _serve(self, parts: Components) -> None:
         assert self.thread is not None
-        parts.streams.load(anew=not self.thread.knows_meta, has_others=True, warn=self._tell)
+        parts.meta.load(discard=not self.thread.has_meta_group, clustered=True, warn=self._on_log)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(parts.keeping.run, parts)
-            for loop in (parts.api, parts.copying, parts.backups, parts.colleagues):
+            nursery.start_soon(parts.store.run, parts)
+            for loop in (parts.api, parts.source_links, parts.backups, parts.rpc):
                 await nursery.start(loop.run)
-            parts.copying.open()
-            parts.listen_to_nodes()
+            parts.source_links.enable()
+            parts.subscribe_to_peers()
             nursery.start_soon(parts.nodes.run)
             while True:
-                with suppress(Refusal):
+                with suppress(ApiError):
                     await parts.catch_up()
                     break
-            await nursery.start(parts.hosting.run, self.thread.groups)
+            await nursery.start(parts.reconciler.run, self.thread.groups)
             await trio.sleep_forever()
 
-    def hear(self, tag: int, event: Delivery) -> None:
-        """A message has come."""
+    def deliver(self, tag: int, event: Delivery) -> None:
+        """Dispatch a message by its subscription tag."""
         parts = self.parts
-        for first, receiver in ((ASK_TAG, parts.colleagues), (HELLO_TAG, parts.nodes), (ANSWER_TAG, parts.answers)):
+        for first, receiver in ((RPC_TAG, parts.rpc), (ANNOUNCEMENT_TAG, parts.nodes), (RESPONSE_TAG, parts.requester)):
             if tag >= first:
-                return receiver.take(event)
-        parts.api.take(event)
+                return receiver.on_message(event)
+        parts.api.on_message(event)

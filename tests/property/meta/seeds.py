@@ -1,4 +1,4 @@
-"""Runs simulated clusters by the number of their seed."""
+"""Run cluster simulations by seed."""
 
 from __future__ import annotations
 
@@ -6,26 +6,26 @@ import tempfile
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from tests.property.meta.groups import BrokenPromiseError
-from tests.property.meta.world import Outcome, simulate
+from tests.property.meta.raft_model import InvariantError
+from tests.property.meta.simulation import RunStats, simulate
 
-AGAIN = "python -m tests.property.meta --log --seed"
+REPRO_COMMAND = "python -m tests.property.meta --log --seed"
 
 
-def hold(seeds: Iterable[int], *, tell: Callable[[str], None] = lambda line: None) -> Outcome:
-    """What all of them came to. Fails at the first one that breaks a promise, with the command that repeats it."""
-    total = Outcome()
+def run_seeds(seeds: Iterable[int], *, on_log: Callable[[str], None] = lambda line: None) -> RunStats:
+    """Return the combined statistics. Fail on the first invariant violation, with a command to reproduce it."""
+    total = RunStats()
     for seed in seeds:
-        with tempfile.TemporaryDirectory() as folder:
+        with tempfile.TemporaryDirectory() as directory:
             try:
-                total.add(simulate(seed, Path(folder), tell=tell))
-            except* BrokenPromiseError as broken:
-                what = str(first_of(broken))
-                raise AssertionError(f"seed {seed}: {what}\nagain with: {AGAIN} {seed}") from None
+                total.add(simulate(seed, Path(directory), on_log=on_log))
+            except* InvariantError as errors:
+                message = str(first_exception(errors))
+                raise AssertionError(f"seed {seed}: {message}\nreproduce with: {REPRO_COMMAND} {seed}") from None
     return total
 
 
-def first_of(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The first exception inside."""
+def first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:
+    """Return the first leaf exception of a nested group."""
     inner = group.exceptions[0]
-    return first_of(inner) if isinstance(inner, BaseExceptionGroup) else inner
+    return first_exception(inner) if isinstance(inner, BaseExceptionGroup) else inner

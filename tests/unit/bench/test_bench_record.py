@@ -1,17 +1,17 @@
-"""The history file, and the prerequisites that are found or named."""
+"""The benchmark history file and build staleness checks."""
 
 import json
 import os
 from pathlib import Path
 
 from bench import history
-from bench.prerequisites import is_older
+from bench.prerequisites import is_stale
 
 
-def test_a_run_is_one_line_that_says_where_and_when(tmp_path: Path) -> None:
+def test_each_run_appends_one_line(tmp_path: Path) -> None:
     path = tmp_path / "history.ndjson"
     for commit in ("aaa", "bbb+"):
-        line = history.entry(
+        line = history.build_entry(
             [{"case": "storm"}],
             commit=commit,
             date="2026-01-01T00:00:00+00:00",
@@ -26,18 +26,18 @@ def test_a_run_is_one_line_that_says_where_and_when(tmp_path: Path) -> None:
     assert lines[0]["rows"] == [{"case": "storm"}]
 
 
-def test_the_processor_is_read_from_cpuinfo() -> None:
+def test_cpu_model_is_parsed() -> None:
     assert history.cpu_model("processor\t: 0\nmodel name\t: Some CPU: fast\n") == "Some CPU: fast"
     assert history.cpu_model("") == "unknown"
 
 
-def test_a_product_is_rebuilt_when_missing_or_older_than_a_source(tmp_path: Path) -> None:
-    product, source = tmp_path / "product", tmp_path / "source"
+def test_missing_or_outdated_target_is_stale(tmp_path: Path) -> None:
+    target, source = tmp_path / "product", tmp_path / "source"
     source.write_text("")
-    assert is_older(product, [source])
-    product.write_text("")
+    assert is_stale(target, [source])
+    target.write_text("")
     os.utime(source, ns=(10**9, 10**9))
-    os.utime(product, ns=(2 * 10**9, 2 * 10**9))
-    assert not is_older(product, [source])
+    os.utime(target, ns=(2 * 10**9, 2 * 10**9))
+    assert not is_stale(target, [source])
     os.utime(source, ns=(3 * 10**9, 3 * 10**9))
-    assert is_older(product, [source])
+    assert is_stale(target, [source])

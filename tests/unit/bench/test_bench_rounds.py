@@ -1,19 +1,19 @@
-"""What a round asks of the generator and how it reads its answer."""
+"""Generator command lines, server topologies and result parsing."""
 
 from pathlib import Path
 
 import pytest
 
-from bench.bonds import joined
 from bench.cases import STREAM_SYNCS, all_cases, select
 from bench.certificate import CertificateFiles, write_certificate
-from bench.rounds import QUICK, Comparison, RoundFailed, read_result
-from bench.servers import Keeping, Launch
+from bench.rounds import QUICK, Comparison, RoundFailedError, parse_result
+from bench.servers import LaunchSpec, StorageSpec
+from bench.topologies import build_nodes
 
 
 def comparison(certificate: CertificateFiles | None = None) -> Comparison:
-    launch = Launch(label="ours", command=("server",), folder=Path("folder"), certificate=certificate)
-    return Comparison(generator=Path("generator"), ours=launch, theirs=launch, pace=QUICK)
+    launch = LaunchSpec(label="ours", command=("server",), directory=Path("folder"), certificate=certificate)
+    return Comparison(generator=Path("generator"), ours=launch, theirs=launch, schedule=QUICK)
 
 
 def command(name: str, certificate: CertificateFiles | None = None) -> list[str]:
@@ -21,55 +21,55 @@ def command(name: str, certificate: CertificateFiles | None = None) -> list[str]
     return comparison(certificate).generator_command(case, ["127.0.0.1:1"], [7, 8])
 
 
-def test_a_flow_is_timed_and_told_the_servers_processes() -> None:
+def test_flow_command_has_duration_and_pids() -> None:
     assert " ".join(command("queue-1x8-128")) == (
         "generator flow --shape queue --subscribers 8 --size 128 --addr 127.0.0.1:1 --server-pids 7,8 "
         "--transport tcp --seconds 0.8 --warmup 0.2"
     )
 
 
-def test_a_cluster_is_loaded_from_its_first_server_to_its_last() -> None:
+def test_cluster_load_uses_first_and_last_server() -> None:
     case = select(["route-request-1x1-16"], all_cases())[0]
-    asked = comparison().generator_command(case, ["127.0.0.1:1", "127.0.0.1:2"], [7])
-    assert " ".join(asked).startswith(
+    argv = comparison().generator_command(case, ["127.0.0.1:1", "127.0.0.1:2"], [7])
+    assert " ".join(argv).startswith(
         "generator request --connections 1 --size 16 --addr 127.0.0.1:1 --far-addr 127.0.0.1:2 --server-pids 7 "
     )
 
 
-def test_the_last_server_of_a_cluster_dials_the_first() -> None:
-    first, last = joined("route", iter((5, 6)).__next__)
+def test_route_topology() -> None:
+    first, last = build_nodes("route", iter((5, 6)).__next__)
     assert " ".join(first.flags) == "--cluster_name bench --cluster nats://127.0.0.1:5 --server_name n0"
     assert " ".join(last.flags) == (
         "--cluster_name bench --cluster nats://127.0.0.1:6 --server_name n1 --routes nats://127.0.0.1:5"
     )
 
 
-def test_the_last_server_is_a_leaf_node_of_the_first() -> None:
-    hub, leaf = joined("leaf", iter((5, 6)).__next__)
+def test_leafnode_topology() -> None:
+    hub, leaf = build_nodes("leaf", iter((5, 6)).__next__)
     assert "port: 5" in hub.config
     assert "nats://127.0.0.1:5" in leaf.config
     assert hub.flags == leaf.flags == ()
 
 
-def test_the_cluster_of_the_last_server_is_told_of_that_of_the_first() -> None:
-    first, last = joined("gateway", iter((5, 6)).__next__)
+def test_gateway_topology() -> None:
+    first, last = build_nodes("gateway", iter((5, 6)).__next__)
     assert "name: first" in first.config and "port: 5" in first.config and "gateways" not in first.config
     assert "port: 6" in last.config and '{ name: first, url: "nats://127.0.0.1:5" }' in last.config
     assert first.flags == last.flags == ()
 
 
-def test_three_replicas_are_on_three_servers_and_published_to_at_the_first() -> None:
+def test_r3_uses_three_servers_and_publishes_to_first() -> None:
     case = select(["js-r3-async-128-always"], all_cases())[0]
-    asked = comparison().generator_command(case, ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"], [7])
-    assert " ".join(asked).startswith(
+    argv = comparison().generator_command(case, ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"], [7])
+    assert " ".join(argv).startswith(
         "generator store --in-flight 1000 --replicas 3 --size 128 --addr 127.0.0.1:1 --server-pids 7 "
     )
     routes = "nats://127.0.0.1:5,nats://127.0.0.1:6,nats://127.0.0.1:7"
-    assert [node.flags[-1] for node in joined("three", iter((5, 6, 7)).__next__)] == [routes] * 3
+    assert [node.flags[-1] for node in build_nodes("three", iter((5, 6, 7)).__next__)] == [routes] * 3
 
 
-def test_a_server_is_told_when_to_sync_only_where_that_is_not_its_default() -> None:
-    always, default = (Keeping(folder=Path("f"), sync=sync).config("ours") for sync in STREAM_SYNCS)
+def test_sync_interval_is_omitted_by_default() -> None:
+    always, default = (StorageSpec(directory=Path("f"), sync=sync).config("ours") for sync in STREAM_SYNCS)
     assert always == 'jetstream { store_dir: "f/ours", sync_interval: always }\n'
     assert default == 'jetstream { store_dir: "f/ours" }\n'
 
@@ -81,22 +81,22 @@ def test_idle_connections_are_counted_not_timed() -> None:
 
 def test_tls_trusts_the_certificate(tmp_path: Path) -> None:
     files = write_certificate(tmp_path)
-    asked = command("tls-pubsub-1x1-128", files)
-    assert asked[asked.index("--ca") + 1] == str(files.certificate)
+    argv = command("tls-pubsub-1x1-128", files)
+    assert argv[argv.index("--ca") + 1] == str(files.certificate)
     assert "--ca" not in command("ws-pubsub-1x1-128", files)
     assert files.key.stat().st_mode & 0o077 == 0
 
 
-def test_an_error_of_the_generator_fails_the_round_with_what_was_lost() -> None:
-    with pytest.raises(RoundFailed, match="no progress") as caught:
-        read_result('{"error": "no progress: 1 of 4 messages delivered", "lost": 3}', "")
+def test_generator_error_reports_lost_messages() -> None:
+    with pytest.raises(RoundFailedError, match="no progress") as caught:
+        parse_result('{"error": "no progress: 1 of 4 messages delivered", "lost": 3}', "")
     assert caught.value.lost == 3
 
 
-def test_no_result_is_a_failure_that_shows_what_was_printed() -> None:
-    with pytest.raises(RoundFailed, match="unknown kind"):
-        read_result("", "unknown kind")
+def test_missing_result_reports_output() -> None:
+    with pytest.raises(RoundFailedError, match="unknown kind"):
+        parse_result("", "unknown kind")
 
 
-def test_a_result_is_read_as_it_is() -> None:
-    assert read_result('{"messages": 3}\n', "") == {"messages": 3}
+def test_valid_result_is_returned() -> None:
+    assert parse_result('{"messages": 3}\n', "") == {"messages": 3}

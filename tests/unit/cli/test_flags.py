@@ -1,4 +1,4 @@
-"""nats-server's command line; more lines are compared with the real server in `tests/interop`."""
+"""Tests for flag parsing. `tests/interop` compares more command lines with nats-server."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.cli.flags import FLAGS, CheckFile, Run, SendSignal, Stop, check, parse_command_line
-from services.cli.usage import USAGE, tls_help
-from services.shared.config.overrides import FlagOverrides
-from tests.kit.config_files import reader
+from services.cli.flags import FLAGS, CheckConfig, PrintAndExit, Run, SendSignal, check_config, parse_command_line
+from services.cli.usage import USAGE, build_tls_help
+from services.shared.config.flags.overrides import FlagOverrides
+from tests.kit.config_files import make_file_reader
 
 
 def _run(line: str) -> FlagOverrides:
@@ -63,26 +63,26 @@ def _run(line: str) -> FlagOverrides:
         ("-v=false -h=false -t=false", FlagOverrides()),
     ],
 )
-def test_flags_are_read(line: str, flags: FlagOverrides) -> None:
+def test_flags_are_parsed(line: str, flags: FlagOverrides) -> None:
     assert _run(line) == flags
 
 
-def test_a_value_may_look_like_a_flag() -> None:
+def test_value_may_start_with_dash() -> None:
     assert _run("--user -p") == FlagOverrides(user="-p")
 
 
 @pytest.mark.parametrize("line", ["-v", "--version", "version", "-p 5 VERSION", "-t -v", "-v foo"])
-def test_the_version_is_printed_as_scripts_expect_it(line: str) -> None:
-    assert parse_command_line(line.split()) == Stop(stdout="nats-server: v2.15.1\n")
+def test_version_output_matches_nats_server(line: str) -> None:
+    assert parse_command_line(line.split()) == PrintAndExit(stdout="nats-server: v2.15.1\n")
 
 
 @pytest.mark.parametrize("line", ["-h", "--help", "help", "-D help"])
 def test_help_is_printed(line: str) -> None:
-    assert parse_command_line(line.split()) == Stop(stdout=USAGE)
+    assert parse_command_line(line.split()) == PrintAndExit(stdout=USAGE)
 
 
 @pytest.mark.parametrize(
-    ("line", "complaint"),
+    ("line", "message"),
     [
         ("-zzz", "flag provided but not defined: -zzz"),
         ("-p abc", 'invalid value "abc" for flag -p: parse error'),
@@ -92,46 +92,48 @@ def test_help_is_printed(line: str) -> None:
         ("---p 5", "bad flag syntax: ---p"),
     ],
 )
-def test_a_broken_command_line_gets_the_usage_and_exit_code_0(line: str, complaint: str) -> None:
-    assert parse_command_line(line.split()) == Stop(stdout=USAGE, stderr=f"{complaint}\n", code=0)
+def test_flag_error_prints_usage_and_exits_0(line: str, message: str) -> None:
+    assert parse_command_line(line.split()) == PrintAndExit(stdout=USAGE, stderr=f"{message}\n", code=0)
 
 
 @pytest.mark.parametrize(
-    ("line", "complaint"),
+    ("line", "message"),
     [
         ("foo", 'unrecognized command: "foo"'),
         ("-D true", 'unrecognized command: "true"'),
         ("-t", "must specify [-c, --config] option to check configuration file syntax"),
     ],
 )
-def test_refusals_go_to_stderr_with_exit_code_1(line: str, complaint: str) -> None:
-    assert parse_command_line(line.split()) == Stop(stderr=f"nats-server: {complaint}\n", code=1)
+def test_command_error_prints_to_stderr_and_exits_1(line: str, message: str) -> None:
+    assert parse_command_line(line.split()) == PrintAndExit(stderr=f"nats-server: {message}\n", code=1)
 
 
-def test_signals_come_before_everything_but_help() -> None:
+def test_signal_flag_precedence() -> None:
     assert parse_command_line(["-sl", "ldm=12*", "-c", "f", "-js"]) == SendSignal(request="ldm=12*")
-    assert parse_command_line(["--signal=reload", "-v"]) == Stop(stdout="nats-server: v2.15.1\n")
+    assert parse_command_line(["--signal=reload", "-v"]) == PrintAndExit(stdout="nats-server: v2.15.1\n")
 
 
 class TestCheck:
-    def test_t_asks_to_check_the_file(self) -> None:
-        assert parse_command_line(["-t", "-c", "f", "-p", "5"]) == CheckFile(path="f")
+    def test_t_flag_checks_config(self) -> None:
+        assert parse_command_line(["-t", "-c", "f", "-p", "5"]) == CheckConfig(path="f")
 
-    def test_a_valid_file_is_named_with_its_digest(self) -> None:
-        stop = check("f.conf", environ={}, read_file=reader({"f.conf": "port: 4222"}))
+    def test_valid_config_prints_digest(self) -> None:
+        result = check_config("f.conf", environ={}, read_file=make_file_reader({"f.conf": "port: 4222"}))
         digest = "sha256:797533ebd0dfba7d34a0f9337ecf147e442871f48ddfd07ed751575a5737267e"
-        assert stop == Stop(stderr=f"nats-server: configuration file f.conf is valid ({digest})\n")
+        assert result == PrintAndExit(stderr=f"nats-server: configuration file f.conf is valid ({digest})\n")
 
-    def test_problems_are_listed_and_followed_by_an_empty_line(self) -> None:
-        stop = check("f.conf", environ={}, read_file=reader({"f.conf": "a: 1, b: 2"}))
-        assert stop.stderr == 'nats-server: f.conf:1:0: unknown field "a"\nf.conf:1:6: unknown field "b"\n\n'
-        assert stop.code == 1
+    def test_errors_end_with_blank_line(self) -> None:
+        result = check_config("f.conf", environ={}, read_file=make_file_reader({"f.conf": "a: 1, b: 2"}))
+        assert result.stderr == 'nats-server: f.conf:1:0: unknown field "a"\nf.conf:1:6: unknown field "b"\n\n'
+        assert result.code == 1
 
-    def test_contradictions_between_options_are_not_its_matter(self) -> None:
-        assert check("f", environ={}, read_file=reader({"f": "max_payload: 2, max_pending: 1"})).code == 0
+    def test_conflicting_options_are_not_checked(self) -> None:
+        assert (
+            check_config("f", environ={}, read_file=make_file_reader({"f": "max_payload: 2, max_pending: 1"})).code == 0
+        )
 
 
-def test_the_usage_lists_every_flag_and_no_other() -> None:
+def test_usage_lists_exactly_the_defined_flags() -> None:
     listed: set[str] = set()
     for line in USAGE.splitlines():
         if match := re.match(r"\s+(-\S.*?)(?:  |$)", line):
@@ -139,16 +141,16 @@ def test_the_usage_lists_every_flag_and_no_other() -> None:
     assert listed == set(FLAGS)
 
 
-def test_help_on_tls_names_what_the_block_accepts() -> None:
-    text = tls_help()
+def test_tls_help_lists_ciphers_and_curves() -> None:
+    text = build_tls_help()
     assert "TLS_AES_128_GCM_SHA256\n" in text and "TLS_RSA_WITH_RC4_128_SHA *\n" in text and "X25519MLKEM768" in text
 
 
-WORDS = st.one_of(
+ARGUMENTS = st.one_of(
     st.text(max_size=8), st.sampled_from([f"-{name}" for name in FLAGS] + ["--", "-p=", "5", "-D=", "-c=f", "---"])
 )
 
 
-@given(st.lists(WORDS, max_size=6))
-def test_any_command_line_gets_an_answer(words: list[str]) -> None:
-    assert isinstance(parse_command_line(words), Stop | SendSignal | CheckFile | Run)
+@given(st.lists(ARGUMENTS, max_size=6))
+def test_arbitrary_arguments_never_raise(args: list[str]) -> None:
+    assert isinstance(parse_command_line(args), PrintAndExit | SendSignal | CheckConfig | Run)

@@ -1,21 +1,30 @@
-"""Secrets of the command line do not stay visible."""
+"""Tests for redacting secrets from command-line arguments."""
 
 from services.cli.redaction import redact_arguments
 
 
-def test_secrets_disappear_in_every_form() -> None:
+def test_secret_flags_are_redacted() -> None:
     argv = ["natsfleet", "server", "--user", "u", "-pass=p", "--auth=t=1", "-p", "4222"]
     assert redact_arguments(argv) == [
-        "natsfleet", "server", "--user", "[REDACTED]", "-pass=[REDACTED]", "--auth=[REDACTED]", "-p", "4222",
-    ]  # fmt: skip
+        "natsfleet",
+        "server",
+        "--user",
+        "[REDACTED]",
+        "-pass=[REDACTED]",
+        "--auth=[REDACTED]",
+        "-p",
+        "4222",
+    ]
 
 
-def test_credentials_in_urls_disappear() -> None:
+def test_url_credentials_are_redacted() -> None:
     argv = ["--cluster", "nats://u:p@h:1", "--routes=nats://a:b@h:1/x,nats://h:2"]
     assert redact_arguments(argv) == [
-        "--cluster", "nats://_REDACTED_@h:1", "--routes=nats://_REDACTED_@h:1/x,nats://h:2",
-    ]  # fmt: skip
+        "--cluster",
+        "nats://_REDACTED_@h:1",
+        "--routes=nats://_REDACTED_@h:1/x,nats://h:2",
+    ]
 
 
-def test_a_secret_flag_without_a_value_is_kept() -> None:
+def test_secret_flag_without_value_is_unchanged() -> None:
     assert redact_arguments(["--pass"]) == ["--pass"]

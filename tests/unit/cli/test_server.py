@@ -1,54 +1,54 @@
-"""From flags to what the command does: texts, checks, signals, reloads."""
+"""Tests for `natsfleet server`: output, configuration checks, signals and reloads."""
 
 import os
 from pathlib import Path
 
 import pytest
 
-from services.cli.server import Start, make_reload, run_server
+from services.cli.server import Invocation, make_config_reloader, run_server
+from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.node import Options
-from services.shared.config.overrides import FlagOverrides
-from services.supervisor.plan import options_for_up
-from services.supervisor.reload import ReloadError
+from services.supervisor.node.plan import options_for_up
+from services.supervisor.reload.result import ReloadError
 
-START = Start(program="nats-server", argv=(), environ={})
-UP = Start(program="natsfleet", argv=(), environ={}, adjust=options_for_up)
+SERVER = Invocation(program="nats-server", argv=(), environ={})
+UP = Invocation(program="natsfleet", argv=(), environ={}, adjust=options_for_up)
 
 
-def test_version_help_and_errors_start_nothing(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_server(["-v"], START) == 0
+def test_version_help_and_errors_exit_early(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_server(["-v"], SERVER) == 0
     assert capsys.readouterr() == ("nats-server: v2.15.1\n", "")
-    assert run_server(["--help"], START) == 0
+    assert run_server(["--help"], SERVER) == 0
     assert "Usage: nats-server" in capsys.readouterr().out
-    assert run_server(["foo"], START) == 1
+    assert run_server(["foo"], SERVER) == 1
     assert capsys.readouterr().err == 'nats-server: unrecognized command: "foo"\n'
 
 
-def test_a_file_is_checked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_check_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     good, bad = tmp_path / "good.conf", tmp_path / "bad.conf"
     good.write_text("port: 4222")
     bad.write_text("prot: 4222")
-    assert run_server(["-t", "-c", str(good)], START) == 0
+    assert run_server(["-t", "-c", str(good)], SERVER) == 0
     assert "good.conf is valid (sha256:797533eb" in capsys.readouterr().err
-    assert run_server(["-t", "-c", str(bad)], START) == 1
+    assert run_server(["-t", "-c", str(bad)], SERVER) == 1
     assert 'unknown field "prot"' in capsys.readouterr().err
 
 
-def test_a_failed_signal_is_told_and_exits_with_one(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_server(["--signal", "reload=abc"], START) == 1
+def test_signal_failure_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_server(["--signal", "reload=abc"], SERVER) == 1
     assert capsys.readouterr().err == "nats-server: invalid pid: abc\n"
 
 
-def test_a_contradiction_is_told_before_anything_starts(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run_server(["-n", "a b"], START) == 1
+def test_invalid_options_fail_before_startup(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run_server(["-n", "a b"], SERVER) == 1
     assert capsys.readouterr().err == "nats-server: server name cannot contain spaces\n"
 
 
-def test_a_reload_keeps_what_up_added(tmp_path: Path) -> None:
+def test_reload_preserves_up_defaults(tmp_path: Path) -> None:
     file = tmp_path / "n.conf"
     file.write_text("max_payload: 100")
     running = options_for_up(Options(config_file=str(file), max_payload_bytes=50))
-    reloaded = make_reload(FlagOverrides(config_file=str(file)), UP)(running)
+    reloaded = make_config_reloader(FlagOverrides(config_file=str(file)), UP)(running)
     assert reloaded.options.http_port == 8222
     assert reloaded.options.max_payload_bytes == 100
     assert "Reloaded: max_payload = 100" in reloaded.lines
@@ -62,20 +62,20 @@ def test_a_reload_keeps_what_up_added(tmp_path: Path) -> None:
         ("prot: 1", 'unknown field "prot"'),
     ],
 )
-def test_a_reload_that_cannot_be_followed_is_refused(tmp_path: Path, text: str, reason: str) -> None:
+def test_invalid_reload_is_rejected(tmp_path: Path, text: str, reason: str) -> None:
     file = tmp_path / "n.conf"
     file.write_text(text)
     with pytest.raises(ReloadError) as raised:
-        make_reload(FlagOverrides(config_file=str(file)), START)(Options(config_file=str(file)))
+        make_config_reloader(FlagOverrides(config_file=str(file)), SERVER)(Options(config_file=str(file)))
     assert reason in str(raised.value)
 
 
-def test_a_node_without_a_file_cannot_reload() -> None:
+def test_reload_requires_config_file() -> None:
     with pytest.raises(ReloadError, match="can only reload config when a file is provided using -c or --config"):
-        make_reload(FlagOverrides(), START)(Options())
+        make_config_reloader(FlagOverrides(), SERVER)(Options())
 
 
-def test_checking_loads_neither_engine_nor_supervisor(tmp_path: Path) -> None:
+def test_version_imports_neither_engine_nor_supervisor(tmp_path: Path) -> None:
     import subprocess
     import sys
 
@@ -84,7 +84,7 @@ def test_checking_loads_neither_engine_nor_supervisor(tmp_path: Path) -> None:
         "heavy = [n for n in sys.modules if n.startswith(('trio', 'nacl', 'services.shared.engine', 'services.router'))]\n"
         "print(code, heavy, 'services.supervisor.app' in sys.modules)"
     )
-    ended = subprocess.run(
+    result = subprocess.run(
         [sys.executable, "-c", program], cwd=os.getcwd(), capture_output=True, text=True, timeout=20, check=True
     )
-    assert ended.stdout.splitlines() == ["nats-server: v2.15.1", "0 [] False"]
+    assert result.stdout.splitlines() == ["nats-server: v2.15.1", "0 [] False"]

@@ -1,4 +1,4 @@
-"""The example configurations are what an operator could start with: `-t` takes each of them."""
+"""Validate the example configurations with `-t`, and the files that the deployment examples refer to."""
 
 from __future__ import annotations
 
@@ -10,54 +10,69 @@ from pathlib import Path
 import pytest
 
 from tests.kit.certificates import CertificateAuthority
-from tests.kit.servers import find_real_server, server_environment
+from tests.kit.servers import find_nats_server, server_environment
 
 ROOT = Path(__file__).resolve().parents[3]
 CONFIGS = sorted((ROOT / "deploy" / "configs").glob("*.conf"))
-CHECK_S = 30.0
+CHECK_TIMEOUT_S = 30.0
 
 
 def check(program: list[str], config: Path, authority: CertificateAuthority) -> subprocess.CompletedProcess[str]:
-    """Runs `-t` with everything in the environment that the examples take from it."""
+    """Run `-t` with the environment variables that the examples use."""
     certificate = authority.issue_server()
     environment = server_environment() | {
-        "TLS_CERT": str(certificate.cert_file), "TLS_KEY": str(certificate.key_file), "TLS_CA": str(authority.ca_file),
-        "BILLING_PASSWORD": "b", "WATCH_PASSWORD": "w", "PAGE_PASSWORD": "p", "BACKEND_PASSWORD": "q", "NATS_TOKEN": "t",
+        "TLS_CERT": str(certificate.cert_file),
+        "TLS_KEY": str(certificate.key_file),
+        "TLS_CA": str(authority.ca_file),
+        "BILLING_PASSWORD": "b",
+        "WATCH_PASSWORD": "w",
+        "PAGE_PASSWORD": "p",
+        "BACKEND_PASSWORD": "q",
+        "NATS_TOKEN": "t",
         "NODE_NAME": "n1",
-    }  # fmt: skip
+    }
     return subprocess.run(
-        [*program, "-t", "-c", str(config)], env=environment, cwd=ROOT, capture_output=True, text=True, timeout=CHECK_S
+        [*program, "-t", "-c", str(config)],
+        env=environment,
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=CHECK_TIMEOUT_S,
     )
 
 
-def test_there_are_examples() -> None:
+def test_example_configs_exist() -> None:
     assert CONFIGS
 
 
 @pytest.mark.parametrize("config", CONFIGS, ids=lambda path: path.stem)
 def test_example_is_valid(config: Path, authority: CertificateAuthority) -> None:
-    done = check([sys.executable, "-m", "services.cli.main", "server"], config, authority)
-    assert done.returncode == 0, done.stderr
+    result = check([sys.executable, "-m", "services.cli.main", "server"], config, authority)
+    assert result.returncode == 0, result.stderr
 
 
 @pytest.mark.parametrize("config", CONFIGS, ids=lambda path: path.stem)
-def test_only_our_own_block_is_strange_to_nats_server(config: Path, authority: CertificateAuthority) -> None:
-    done = check([find_real_server()], config, authority)
+def test_nats_server_rejects_only_fleet_block(config: Path, authority: CertificateAuthority) -> None:
+    result = check([find_nats_server()], config, authority)
     text = config.read_text()
-    own = "\nfleet {" in text or '\ninclude "service.conf"' in text
-    assert (done.returncode, 'unknown field "fleet"' in done.stderr) == (int(own), own), done.stderr
+    has_fleet_block = "\nfleet {" in text or '\ninclude "service.conf"' in text
+    assert (result.returncode, 'unknown field "fleet"' in result.stderr) == (int(has_fleet_block), has_fleet_block), (
+        result.stderr
+    )
 
 
-def test_image_is_built_from_files_that_exist_and_are_sent() -> None:
+def test_dockerfile_sources_are_in_build_context() -> None:
     dockerfile = (ROOT / "deploy" / "Dockerfile").read_text()
-    sent = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
+    build_context = {line[1:] for line in (ROOT / ".dockerignore").read_text().splitlines() if line.startswith("!")}
     copies = [line.split()[1:-1] for line in dockerfile.splitlines() if line.startswith("COPY ")]
     for source in (word for words in copies for word in words):
         assert (ROOT / source).exists(), f"the image copies {source}, which does not exist"
-        assert any(source == entry or source.startswith(f"{entry}/") for entry in sent), f".dockerignore hides {source}"
+        assert any(source == entry or source.startswith(f"{entry}/") for entry in build_context), (
+            f".dockerignore hides {source}"
+        )
 
 
-def test_service_and_compose_name_files_that_exist() -> None:
+def test_compose_and_systemd_files_exist() -> None:
     compose = (ROOT / "docker-compose.yml").read_text()
     assert "dockerfile: deploy/Dockerfile" in compose
     assert os.access(ROOT / "deploy" / "systemd" / "natsfleet.service", os.R_OK)

@@ -1,29 +1,29 @@
-//! Connections as such: what an idle one costs in memory, and what opening and closing one costs in time.
+//! Connection cost: memory per idle connection, and connect rate.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
 use super::CpuMeter;
+use crate::connection::{Connection, Target};
 use crate::failure::Result;
-use crate::link::{Link, Target};
 use crate::process;
 use crate::report::Report;
 
-/// Time for the server to finish what an accepted connection sets off.
+/// Time for the server to finish setting up accepted connections.
 const SETTLE: Duration = Duration::from_millis(500);
 
-/// Opens many connections, leaves them idle and reports the server's resident memory before and with them.
+/// Opens many idle connections and reports the server's RSS before and after.
 pub fn idle(target: &Target, connections: usize, pids: &[u32]) -> Result<Report> {
     process::raise_file_limit();
-    // One connection first, so that what the server sets up once does not count.
-    drop(Link::connect(target, "idle")?);
+    // Connect once first, to exclude one-time initialization.
+    drop(Connection::connect(target, "idle")?);
     thread::sleep(SETTLE);
     let before = process::resident_bytes(pids)?;
     let meter = CpuMeter::start(pids)?;
     let begin = Instant::now();
-    let mut links = Vec::with_capacity(connections);
+    let mut conns = Vec::with_capacity(connections);
     for _ in 0..connections {
-        links.push(Link::connect(target, "idle")?);
+        conns.push(Connection::connect(target, "idle")?);
     }
     let elapsed = begin.elapsed();
     let mut report = Report::new();
@@ -39,14 +39,14 @@ pub fn idle(target: &Target, connections: usize, pids: &[u32]) -> Result<Report>
     Ok(report)
 }
 
-/// Opens a connection, says hello, waits for the PONG and closes, again and again.
+/// Repeatedly connects, completes the handshake and disconnects.
 pub fn storm(target: &Target, duration: Duration, pids: &[u32]) -> Result<Report> {
-    drop(Link::connect(target, "storm")?);
+    drop(Connection::connect(target, "storm")?);
     let meter = CpuMeter::start(pids)?;
     let begin = Instant::now();
     let mut count = 0;
     while begin.elapsed() < duration {
-        drop(Link::connect(target, "storm")?);
+        drop(Connection::connect(target, "storm")?);
         count += 1;
     }
     let elapsed = begin.elapsed();

@@ -1,32 +1,32 @@
-//! Throughput: publishers send for a fixed time, subscribers count, and the run ends when everything has arrived.
+//! Throughput: publishers send for a fixed time, and the run ends when subscribers have received everything.
 //!
-//! One thread does both ends. Each turn takes what has arrived, then sends one burst per publisher that has room. A group's
-//! publishers are never more than the window ahead of what its subscribers have received, so that no server has a reason to
-//! cut a subscriber as slow. A message that is missing at the end fails the run.
+//! One thread runs both ends. Each iteration reads available input and sends one burst per publisher that has credit.
+//! Publishers stay within a window of their subscribers, so that the server sees no slow consumers. A missing message
+//! fails the run.
 
 use std::time::{Duration, Instant};
 
+use super::probe;
 use super::publisher::Publisher;
-use super::reach;
 use super::subscriber::Subscriber;
 use super::topology::{self, Delivery, Group, Shape, Subjects, Topology};
 use super::{CpuMeter, STALL_LIMIT};
 use crate::burst::Burst;
+use crate::connection::{Connection, Endpoints, Transport, READ_BYTES};
 use crate::epoll::Epoll;
 use crate::failure::{Failure, Result};
-use crate::link::{Link, Sites, Transport, READ_BYTES};
 use crate::report::Report;
 use crate::wire;
 
-/// Bytes that all subscribers together may lag behind.
+/// Maximum total lag of all subscribers, in bytes.
 const WINDOW_TOTAL: u64 = 128 * 1024 * 1024;
-/// Bytes that each publisher may be ahead at least: the largest unit sent as a whole, twice.
+/// Minimum window per publisher: twice the largest indivisible unit.
 const WINDOW_FLOOR: u64 = 64 * 1024;
 const IDLE_WAIT: Duration = Duration::from_millis(100);
 
-/// What to run.
+/// Parameters of a throughput run.
 pub struct FlowPlan {
-    /// Who sends to whom.
+    /// The publisher and subscriber layout.
     pub shape: Shape,
     /// Publisher connections.
     pub publishers: usize,
@@ -36,19 +36,19 @@ pub struct FlowPlan {
     pub size: usize,
     /// Measured publishing time.
     pub duration: Duration,
-    /// Publishing time before the measurement.
+    /// Warm-up time.
     pub warmup: Duration,
-    /// Bytes that one subscriber may lag behind.
+    /// Maximum lag of one subscriber, in bytes.
     pub window: u64,
 }
 
 /// Runs the plan against a server and reports the measured part.
-pub fn run(sites: &Sites, plan: &FlowPlan, pids: &[u32]) -> Result<Report> {
-    // A cluster that is still finding itself would tell of all interest at once, in no order.
-    reach::wait_until_heard(&sites.near, &sites.far)?;
-    let mut flow = Flow::open(sites, plan)?;
-    flow.settle()?;
-    reach::wait_until_heard(&sites.near, &sites.far)?;
+pub fn run(endpoints: &Endpoints, plan: &FlowPlan, pids: &[u32]) -> Result<Report> {
+    // Wait for the servers to connect first, because their initial interest exchange is unordered.
+    probe::wait_for_interest(&endpoints.near, &endpoints.far)?;
+    let mut flow = Flow::open(endpoints, plan)?;
+    flow.sync_subscribers()?;
+    probe::wait_for_interest(&endpoints.near, &endpoints.far)?;
     if !plan.warmup.is_zero() {
         flow.publish_for(plan.warmup)?;
     }
@@ -59,7 +59,7 @@ pub fn run(sites: &Sites, plan: &FlowPlan, pids: &[u32]) -> Result<Report> {
     meter.finish(&mut report)?;
     let published = flow.published() - before.0;
     let delivered = flow.delivered() - before.1;
-    flow.settle()?;
+    flow.sync_subscribers()?;
     flow.check_totals()?;
     let messages = if plan.shape == Shape::Pub { published } else { delivered };
     report
@@ -81,7 +81,7 @@ struct Flow {
 }
 
 impl Flow {
-    fn open(sites: &Sites, plan: &FlowPlan) -> Result<Flow> {
+    fn open(endpoints: &Endpoints, plan: &FlowPlan) -> Result<Flow> {
         let Topology { publishers, subscribers, groups } =
             topology::plan(plan.shape, plan.publishers, plan.subscribers);
         let epoll = Epoll::new()?;
@@ -95,16 +95,16 @@ impl Flow {
         };
         for subscriptions in subscribers {
             let lines: String =
-                subscriptions.iter().map(|one| wire::subscribe(&one.subject, one.queue, one.sid)).collect();
-            let link = Link::connect(&sites.far, "subscriber")?;
-            let subscriber = Subscriber::new(link, topology::SUBJECT_PREFIX, plan.size, &lines)?;
-            flow.epoll.watch(subscriber.link(), flow.subscribers.len())?;
+                subscriptions.iter().map(|sub| wire::subscribe(&sub.subject, sub.queue, sub.sid)).collect();
+            let conn = Connection::connect(&endpoints.far, "subscriber")?;
+            let subscriber = Subscriber::new(conn, topology::SUBJECT_PREFIX, plan.size, &lines)?;
+            flow.epoll.watch(subscriber.connection(), flow.subscribers.len())?;
             flow.subscribers.push(subscriber);
         }
         for subjects in publishers {
-            let burst = render(&subjects, plan.size, &sites.near.transport)?;
-            let publisher = Publisher::new(Link::connect(&sites.near, "publisher")?, burst);
-            flow.epoll.watch(publisher.link(), flow.subscribers.len() + flow.publishers.len())?;
+            let burst = render(&subjects, plan.size, &endpoints.near.transport)?;
+            let publisher = Publisher::new(Connection::connect(&endpoints.near, "publisher")?, burst);
+            flow.epoll.watch(publisher.connection(), flow.subscribers.len() + flow.publishers.len())?;
             flow.publishers.push(publisher);
         }
         Ok(flow)
@@ -125,21 +125,21 @@ impl Flow {
         let mut pinged = false;
         loop {
             let now = Instant::now();
-            let over = now - begin >= duration;
-            let more_to_send = if over { self.finish_publishing()? } else { self.publish()? };
-            if over && !more_to_send && !pinged && self.all_flushed()? {
+            let expired = now - begin >= duration;
+            let more_to_send = if expired { self.finish_publishing()? } else { self.publish()? };
+            if expired && !more_to_send && !pinged && self.all_flushed()? {
                 pinged = true;
                 self.confirm_without_subscribers();
                 continue;
             }
             let more_to_read = self.receive()?;
-            if pinged && self.arrived()? {
+            if pinged && self.all_delivered()? {
                 return Ok(begin.elapsed());
             }
             progress.check(now, self.published() + self.delivered(), || self.stalled())?;
             let wait = if more_to_send || more_to_read {
                 Duration::ZERO
-            } else if over {
+            } else if expired {
                 IDLE_WAIT
             } else {
                 IDLE_WAIT.min(duration - (now - begin))
@@ -148,9 +148,9 @@ impl Flow {
         }
     }
 
-    /// Waits until the server has answered a PING on every subscriber's connection: subscriptions are then in force, and
-    /// whatever was on its way has arrived.
-    fn settle(&mut self) -> Result<()> {
+    /// Completes a PING round trip on every subscriber, so that subscriptions are active and in-flight messages have
+    /// arrived.
+    fn sync_subscribers(&mut self) -> Result<()> {
         if self.delivered() > 0 {
             for subscriber in &mut self.subscribers {
                 subscriber.ping()?;
@@ -170,11 +170,11 @@ impl Flow {
     fn publish(&mut self) -> Result<bool> {
         let mut more = false;
         for group in &self.groups {
-            let room = match group.delivery {
-                Delivery::Nobody => u64::MAX >> 32,
+            let credit = match group.delivery {
+                Delivery::Discard => u64::MAX >> 32,
                 _ => self.window.saturating_sub(lag(group, &self.publishers, &self.subscribers)),
             };
-            let share = room.div_ceil(group.publishers.len() as u64);
+            let share = credit.div_ceil(group.publishers.len() as u64);
             for publisher in &mut self.publishers[group.publishers.clone()] {
                 more |= publisher.publish(share)?;
             }
@@ -201,7 +201,7 @@ impl Flow {
 
     fn confirm_without_subscribers(&mut self) {
         for group in &self.groups {
-            if group.delivery == Delivery::Nobody {
+            if group.delivery == Delivery::Discard {
                 self.publishers[group.publishers.clone()].iter_mut().for_each(Publisher::ping);
             }
         }
@@ -224,21 +224,21 @@ impl Flow {
             let count = subscribers.len();
             if ready.token < count {
                 if ready.readable {
-                    subscribers[ready.token].ready();
+                    subscribers[ready.token].set_readable();
                 }
             } else {
-                publishers[ready.token - count].ready(ready.readable, ready.writable);
+                publishers[ready.token - count].set_ready(ready.readable, ready.writable);
             }
         })
     }
 
-    fn arrived(&self) -> Result<bool> {
+    fn all_delivered(&self) -> Result<bool> {
         for group in &self.groups {
             let published = published_in(group, &self.publishers);
             let received = self.subscribers[group.subscribers.clone()].iter().map(Subscriber::received);
             let complete = match group.delivery {
-                Delivery::Nobody => self.publishers[group.publishers.clone()].iter().all(Publisher::confirmed),
-                Delivery::Each => received.min().unwrap_or(0) >= published,
+                Delivery::Discard => self.publishers[group.publishers.clone()].iter().all(Publisher::confirmed),
+                Delivery::FanOut => received.min().unwrap_or(0) >= published,
                 Delivery::One => received.sum::<u64>() >= published,
             };
             if !complete {
@@ -253,8 +253,8 @@ impl Flow {
             .iter()
             .map(|group| {
                 let copies = match group.delivery {
-                    Delivery::Nobody => 0,
-                    Delivery::Each => group.subscribers.len() as u64,
+                    Delivery::Discard => 0,
+                    Delivery::FanOut => group.subscribers.len() as u64,
                     Delivery::One => 1,
                 };
                 copies * published_in(group, &self.publishers)
@@ -284,7 +284,7 @@ fn render(subjects: &Subjects, size: usize, transport: &Transport) -> Result<Bur
     }
 }
 
-/// The window in messages: what one subscriber may lag, less if many subscribers would hold too much together.
+/// Returns the per-subscriber window in messages, reduced to respect `WINDOW_TOTAL`.
 fn window_messages(plan: &FlowPlan, subscribers: usize) -> u64 {
     let bytes = plan.window.min(WINDOW_TOTAL / subscribers.max(1) as u64);
     let frame = wire::publish_frame("bench.subject", None, plan.size).len() as u64;
@@ -300,13 +300,13 @@ fn published_in(group: &Group, publishers: &[Publisher]) -> u64 {
 fn lag(group: &Group, publishers: &[Publisher], subscribers: &[Subscriber]) -> u64 {
     let received = subscribers[group.subscribers.clone()].iter().map(Subscriber::received);
     let received = match group.delivery {
-        Delivery::Each => received.min().unwrap_or(0),
-        Delivery::One | Delivery::Nobody => received.sum(),
+        Delivery::FanOut => received.min().unwrap_or(0),
+        Delivery::One | Delivery::Discard => received.sum(),
     };
     published_in(group, publishers).saturating_sub(received)
 }
 
-/// Notices when nothing moves any more.
+/// Detects a stalled run.
 struct Progress {
     value: u64,
     since: Instant,

@@ -1,11 +1,11 @@
-//! The kinds of runs, one module each. Every run returns the report that is printed.
+//! Load scenarios. Each returns the report to print.
 
 pub mod connections;
 pub mod deliver;
 pub mod flow;
 pub mod interest;
+pub mod probe;
 pub mod publisher;
-pub mod reach;
 pub mod request;
 pub mod sink;
 pub mod store;
@@ -19,10 +19,10 @@ use crate::failure::Result;
 use crate::process;
 use crate::report::Report;
 
-/// A run in which nothing moves for this long has failed.
+/// A run fails if it makes no progress for this long.
 pub const STALL_LIMIT: Duration = Duration::from_secs(10);
 
-/// CPU time of server, generator and everybody else over the measured part of a run.
+/// Measures the CPU time of the server, the generator and all other processes.
 pub struct CpuMeter<'a> {
     pids: &'a [u32],
     server: f64,
@@ -31,7 +31,7 @@ pub struct CpuMeter<'a> {
 }
 
 impl<'a> CpuMeter<'a> {
-    /// Begins to measure.
+    /// Starts measuring.
     pub fn start(pids: &'a [u32]) -> Result<Self> {
         Ok(CpuMeter {
             pids,
@@ -41,7 +41,7 @@ impl<'a> CpuMeter<'a> {
         })
     }
 
-    /// Writes what was used since into the report.
+    /// Adds the CPU time used since `start` to the report.
     pub fn finish(self, report: &mut Report) -> Result<()> {
         let server = process::cpu_seconds(self.pids)? - self.server;
         let generator = process::own_cpu_seconds() - self.generator;

@@ -1,17 +1,17 @@
-//! Request and reply: requesters with a fixed number of requests in flight, one responder, and the round trip of each.
+//! Request-reply latency, with one responder and a fixed number of requests in flight per requester.
 //!
-//! All connections belong to one thread that sleeps until something arrives, as a client would: a round trip includes four
-//! wake-ups, two of them the server's.
+//! One thread owns all connections and sleeps until input arrives, like a real client. A round trip therefore includes
+//! four wake-ups, two of them in the server.
 
 use std::time::{Duration, Instant};
 
-use super::reach;
+use super::probe;
 use super::{CpuMeter, STALL_LIMIT};
 use crate::burst::{number_width, numbered};
+use crate::connection::{Connection, Endpoints, ReadStatus, Target};
 use crate::epoll::Epoll;
 use crate::failure::{Failure, Result};
 use crate::histogram::Histogram;
-use crate::link::{Link, Remains, Sites, Target};
 use crate::messages::MessageReader;
 use crate::report::Report;
 use crate::wire;
@@ -19,27 +19,27 @@ use crate::wire;
 const SERVICE: &str = "bench.service";
 const SCRATCH_BYTES: usize = 64 * 1024;
 
-/// What to run.
+/// Parameters of a request-reply run.
 pub struct RequestPlan {
     /// Requester connections.
     pub connections: usize,
-    /// Requests that each of them has under way.
+    /// Requests in flight per connection.
     pub in_flight: usize,
     /// Payload bytes of request and reply.
     pub size: usize,
     /// Measured time.
     pub duration: Duration,
-    /// Time before the measurement.
+    /// Warm-up time.
     pub warmup: Duration,
 }
 
 /// Runs the plan against a server.
-pub fn run(sites: &Sites, plan: &RequestPlan, pids: &[u32]) -> Result<Report> {
-    reach::wait_until_heard(&sites.near, &sites.far)?;
-    let mut exchange = Exchange::open(sites, plan)?;
-    exchange.settle()?;
-    reach::wait_until_heard(&sites.near, &sites.far)?;
-    reach::wait_until_heard(&sites.far, &sites.near)?;
+pub fn run(endpoints: &Endpoints, plan: &RequestPlan, pids: &[u32]) -> Result<Report> {
+    probe::wait_for_interest(&endpoints.near, &endpoints.far)?;
+    let mut exchange = Exchange::open(endpoints, plan)?;
+    exchange.sync_responder()?;
+    probe::wait_for_interest(&endpoints.near, &endpoints.far)?;
+    probe::wait_for_interest(&endpoints.far, &endpoints.near)?;
     if !plan.warmup.is_zero() {
         exchange.request_for(plan.warmup)?;
     }
@@ -67,29 +67,29 @@ struct Exchange {
 }
 
 impl Exchange {
-    fn open(sites: &Sites, plan: &RequestPlan) -> Result<Exchange> {
+    fn open(endpoints: &Endpoints, plan: &RequestPlan) -> Result<Exchange> {
         let epoll = Epoll::new()?;
-        let responder = Responder::open(&sites.far, plan.size)?;
-        epoll.watch(&responder.outlet.link, plan.connections)?;
+        let responder = Responder::open(&endpoints.far, plan.size)?;
+        epoll.watch(&responder.output.conn, plan.connections)?;
         let mut requesters = Vec::new();
         for number in 0..plan.connections {
-            let requester = Requester::open(&sites.near, plan, number)?;
-            epoll.watch(&requester.outlet.link, number)?;
+            let requester = Requester::open(&endpoints.near, plan, number)?;
+            epoll.watch(&requester.output.conn, number)?;
             requesters.push(requester);
         }
         Ok(Exchange { epoll, responder, requesters, scratch: vec![0; SCRATCH_BYTES] })
     }
 
-    /// Waits until the responder's subscription is in force.
-    fn settle(&mut self) -> Result<()> {
-        self.responder.outlet.link.send_all(b"PING\r\n")?;
+    /// Waits until the responder's subscription is active.
+    fn sync_responder(&mut self) -> Result<()> {
+        self.responder.output.conn.send_all(b"PING\r\n")?;
         let begin = Instant::now();
         while self.responder.reader.pongs == 0 {
             if begin.elapsed() > STALL_LIMIT {
                 return Err(Failure::Stalled { delivered: 0, expected: 0 });
             }
             self.wait()?;
-            self.responder.answer(&mut self.scratch)?;
+            self.responder.respond(&mut self.scratch)?;
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Exchange {
         }
         loop {
             self.wait()?;
-            self.responder.answer(&mut self.scratch)?;
+            self.responder.respond(&mut self.scratch)?;
             let now = Instant::now();
             let stop = now - begin >= duration;
             let before = round_trips.len();
@@ -135,25 +135,25 @@ impl Exchange {
     }
 }
 
-/// A connection with the bytes that still have to leave over it.
-struct Outlet {
-    link: Link,
-    owed: Vec<u8>,
+/// A connection and its pending output.
+struct BufferedConnection {
+    conn: Connection,
+    pending: Vec<u8>,
 }
 
-impl Outlet {
+impl BufferedConnection {
     fn send(&mut self) -> Result<()> {
-        if !self.owed.is_empty() {
-            // Requests in flight bound what can be owed to far less than a socket buffer, so this does not wait in practice.
-            self.link.send_all(&self.owed)?;
-            self.owed.clear();
+        if !self.pending.is_empty() {
+            // This does not block in practice: the in-flight limit keeps output far below the socket buffer size.
+            self.conn.send_all(&self.pending)?;
+            self.pending.clear();
         }
         Ok(())
     }
 }
 
 struct Responder {
-    outlet: Outlet,
+    output: BufferedConnection,
     reader: MessageReader,
     body: Vec<u8>,
     readable: bool,
@@ -161,89 +161,89 @@ struct Responder {
 
 impl Responder {
     fn open(target: &Target, size: usize) -> Result<Responder> {
-        let mut link = Link::connect(target, "responder")?;
-        link.send_all(wire::subscribe(SERVICE, None, 1).as_bytes())?;
+        let mut conn = Connection::connect(target, "responder")?;
+        conn.send_all(wire::subscribe(SERVICE, None, 1).as_bytes())?;
         let mut body = format!(" {size}\r\n").into_bytes();
         body.extend(wire::payload(size));
         body.extend(b"\r\n");
         Ok(Responder {
-            outlet: Outlet { link, owed: Vec::new() },
+            output: BufferedConnection { conn, pending: Vec::new() },
             reader: MessageReader::default(),
             body,
             readable: false,
         })
     }
 
-    fn answer(&mut self, scratch: &mut [u8]) -> Result<()> {
+    fn respond(&mut self, scratch: &mut [u8]) -> Result<()> {
         while self.readable {
-            let Outlet { link, owed } = &mut self.outlet;
+            let BufferedConnection { conn, pending } = &mut self.output;
             let (reader, body) = (&mut self.reader, &self.body);
-            let remains = link.read(scratch, |bytes| {
+            let status = conn.read(scratch, |bytes| {
                 reader.feed(bytes, |message| {
                     let reply =
                         message.reply.ok_or_else(|| Failure::Protocol("a request without a reply subject".into()))?;
-                    owed.extend_from_slice(b"PUB ");
-                    owed.extend_from_slice(reply.as_bytes());
-                    owed.extend_from_slice(body);
+                    pending.extend_from_slice(b"PUB ");
+                    pending.extend_from_slice(reply.as_bytes());
+                    pending.extend_from_slice(body);
                     Ok(())
                 })
             })?;
-            self.readable = remains == Remains::Maybe;
+            self.readable = status == ReadStatus::MaybeMore;
             for _ in 0..std::mem::take(&mut self.reader.pings) {
-                self.outlet.owed.extend_from_slice(b"PONG\r\n");
+                self.output.pending.extend_from_slice(b"PONG\r\n");
             }
-            self.outlet.send()?;
+            self.output.send()?;
         }
         Ok(())
     }
 }
 
 struct Requester {
-    outlet: Outlet,
+    output: BufferedConnection,
     reader: MessageReader,
     requests: Vec<Vec<u8>>,
-    begun: Vec<Option<Instant>>,
+    sent_at: Vec<Option<Instant>>,
     size: usize,
     readable: bool,
 }
 
 impl Requester {
     fn open(target: &Target, plan: &RequestPlan, number: usize) -> Result<Requester> {
-        let mut link = Link::connect(target, "requester")?;
+        let mut conn = Connection::connect(target, "requester")?;
         let inbox = numbered("_INBOX.loadgen", number, number_width(plan.connections));
-        link.send_all(wire::subscribe(&format!("{inbox}.*"), None, 1).as_bytes())?;
+        conn.send_all(wire::subscribe(&format!("{inbox}.*"), None, 1).as_bytes())?;
         let requests = (0..plan.in_flight)
             .map(|slot| wire::publish_frame(SERVICE, Some(&format!("{inbox}.{slot}")), plan.size))
             .collect();
         Ok(Requester {
-            outlet: Outlet { link, owed: Vec::new() },
+            output: BufferedConnection { conn, pending: Vec::new() },
             reader: MessageReader::default(),
             requests,
-            begun: vec![None; plan.in_flight],
+            sent_at: vec![None; plan.in_flight],
             size: plan.size,
             readable: false,
         })
     }
 
     fn start_all(&mut self, now: Instant) -> Result<()> {
-        for (request, begun) in self.requests.iter().zip(&mut self.begun) {
-            self.outlet.owed.extend_from_slice(request);
-            *begun = Some(now);
+        for (request, sent_at) in self.requests.iter().zip(&mut self.sent_at) {
+            self.output.pending.extend_from_slice(request);
+            *sent_at = Some(now);
         }
-        self.outlet.send()
+        self.output.send()
     }
 
-    /// Takes replies, starts a new request for each unless `stop`, and returns how many are under way.
+    /// Reads replies and, unless `stop`, sends a new request for each. Returns the number in flight.
     fn collect(&mut self, scratch: &mut [u8], round_trips: &mut Histogram, stop: bool) -> Result<usize> {
         while self.readable {
-            let Outlet { link, owed } = &mut self.outlet;
-            let (reader, requests, begun, size) = (&mut self.reader, &self.requests, &mut self.begun, self.size);
-            let remains = link.read(scratch, |bytes| {
+            let BufferedConnection { conn, pending } = &mut self.output;
+            let (reader, requests, sent_at, size) = (&mut self.reader, &self.requests, &mut self.sent_at, self.size);
+            let status = conn.read(scratch, |bytes| {
                 let now = Instant::now();
                 reader.feed(bytes, |message| {
                     let slot = message.subject.rsplit('.').next().and_then(|slot| slot.parse().ok());
-                    let begun = slot.and_then(|slot: usize| Some((slot, begun.get_mut(slot)?.take()?)));
-                    let Some((slot, begin)) = begun else {
+                    let sent_at = slot.and_then(|slot: usize| Some((slot, sent_at.get_mut(slot)?.take()?)));
+                    let Some((slot, begin)) = sent_at else {
                         return Err(Failure::Protocol(format!("an unexpected reply on {}", message.subject)));
                     };
                     if message.payload.len() != size {
@@ -251,21 +251,21 @@ impl Requester {
                     }
                     round_trips.record((now - begin).as_nanos() as u64);
                     if !stop {
-                        owed.extend_from_slice(&requests[slot]);
+                        pending.extend_from_slice(&requests[slot]);
                     }
                     Ok(())
                 })
             })?;
-            self.readable = remains == Remains::Maybe;
+            self.readable = status == ReadStatus::MaybeMore;
             for _ in 0..std::mem::take(&mut self.reader.pings) {
-                self.outlet.owed.extend_from_slice(b"PONG\r\n");
+                self.output.pending.extend_from_slice(b"PONG\r\n");
             }
-            if !stop && !self.outlet.owed.is_empty() {
+            if !stop && !self.output.pending.is_empty() {
                 let now = Instant::now();
-                self.begun.iter_mut().for_each(|begun| *begun = begun.or(Some(now)));
+                self.sent_at.iter_mut().for_each(|sent_at| *sent_at = sent_at.or(Some(now)));
             }
-            self.outlet.send()?;
+            self.output.send()?;
         }
-        Ok(self.begun.iter().flatten().count())
+        Ok(self.sent_at.iter().flatten().count())
     }
 }

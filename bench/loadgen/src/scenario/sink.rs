@@ -1,22 +1,22 @@
-//! A server that does nothing but move bytes, to show what the generator itself can do.
+//! A trivial server for measuring the generator's own limit.
 //!
-//! It takes published messages and, if there are subscribers, owes each of them one pre-rendered message for each. It has
-//! no subjects, no parser beyond counting and no queues, so it serves the shapes pub and fan only. Any real server is
-//! slower, and the generator is known not to be what limits a run whose rate is well below the rate measured here.
+//! For each published message it sends one pre-rendered message to every subscriber. It has no subject matching or
+//! queue groups and only counts frames, so it supports just the pub and fan shapes. A run well below the sink's rate is
+//! not limited by the generator.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use crate::burst::Burst;
+use crate::connection::READ_BYTES;
 use crate::epoll::Epoll;
 use crate::failure::{Failure, Result};
-use crate::link::READ_BYTES;
 use crate::wire::{FrameWalker, Verb};
 
 const INFO: &[u8] = b"INFO {\"server_id\":\"SINK\",\"version\":\"0.0.0\",\"proto\":1,\"max_payload\":1048576}\r\n";
 const LISTENER: usize = usize::MAX;
-/// The sink looks for work this long before it sleeps: otherwise waking it is most of what the generator does.
+/// Spin this long before sleeping. Otherwise the generator spends most of its time waking the sink.
 const POLL_BEFORE_SLEEP: Duration = Duration::from_micros(50);
 
 /// Serves on a port of 127.0.0.1 (0: any free one) for the given time; prints `{"port": N}` when it listens.
@@ -62,8 +62,8 @@ fn serve(listener: &TcpListener, size: usize, lifetime: Duration) -> Result<()> 
         if accept {
             sink.accept(listener, &epoll)?;
         }
-        if sink.turn() || woken {
-            // Read again: the wait may have been long.
+        if sink.poll_peers() || woken {
+            // Read the clock again, because the wait may have been long.
             last_work = Instant::now();
         }
     }
@@ -87,8 +87,8 @@ impl Sink {
         Ok(())
     }
 
-    /// One read and one write for every connection that is ready; true when there is more to do at once.
-    fn turn(&mut self) -> bool {
+    /// Reads and writes once on each ready connection. Returns true if more work is available.
+    fn poll_peers(&mut self) -> bool {
         let mut busy = false;
         for slot in &mut self.peers {
             let Some(peer) = slot else { continue };
@@ -123,7 +123,7 @@ struct Peer {
     writable: bool,
 }
 
-/// What a subscriber gets: messages from the moment of its subscription on.
+/// Delivery progress of a subscriber, counted from the time that it subscribed.
 struct Delivery {
     burst: Burst,
     published_before: u64,
@@ -157,12 +157,12 @@ impl Peer {
             Err(error) => return Err(Failure::io("receive")(error)),
         }
         for line in std::mem::take(&mut self.walker.subscriptions) {
-            let mut words = line.split_ascii_whitespace().skip(1);
-            let (Some(subject), Some(sid), None) = (words.next(), words.next(), words.next()) else {
+            let mut tokens = line.split_ascii_whitespace().skip(1);
+            let (Some(subject), Some(sid), None) = (tokens.next(), tokens.next(), tokens.next()) else {
                 return Err(Failure::Protocol(format!("the sink does not serve {line:?}")));
             };
             self.delivery = Some(Delivery {
-                burst: Burst::of_deliveries(subject, sid, self.walker.payload_bytes()),
+                burst: Burst::deliveries(subject, sid, self.walker.payload_bytes()),
                 published_before: published,
                 written: 0,
             });
@@ -175,10 +175,10 @@ impl Peer {
             return Ok(false);
         }
         if let Some(delivery) = &mut self.delivery {
-            let owed = (published - delivery.published_before) * delivery.burst.unit_bytes() - delivery.written;
-            if owed > 0 {
-                let bytes = delivery.burst.from(delivery.written);
-                let bytes = &bytes[..bytes.len().min(owed as usize)];
+            let pending = (published - delivery.published_before) * delivery.burst.unit_bytes() - delivery.written;
+            if pending > 0 {
+                let bytes = delivery.burst.bytes_from(delivery.written);
+                let bytes = &bytes[..bytes.len().min(pending as usize)];
                 let length = write_some(&self.stream, bytes)?;
                 delivery.written += length as u64;
                 self.writable = length == bytes.len();
@@ -211,11 +211,11 @@ mod tests {
     use std::thread;
 
     use super::*;
-    use crate::link::{Sites, Target, Transport};
+    use crate::connection::{Endpoints, Target, Transport};
     use crate::scenario::flow::{self, FlowPlan};
     use crate::scenario::topology::Shape;
 
-    /// Runs a flow against a sink of its own, in threads of this process.
+    /// Runs a flow against an in-process sink.
     fn flow_against_sink(shape: Shape, publishers: usize, subscribers: usize, size: usize) -> Result<String> {
         let listener = listen(0)?;
         let address = listener.local_addr().map_err(Failure::io("local_addr"))?;
@@ -230,10 +230,10 @@ mod tests {
             window: 1024 * 1024,
         };
         let target = Target { address, transport: Transport::Tcp };
-        flow::run(&Sites { near: target.clone(), far: target }, &plan, &[]).map(|report| report.to_json())
+        flow::run(&Endpoints { near: target.clone(), far: target }, &plan, &[]).map(|report| report.to_json())
     }
 
-    fn figure(report: &str, name: &str) -> u64 {
+    fn report_field(report: &str, name: &str) -> u64 {
         let (_, rest) = report.split_once(&format!("\"{name}\": ")).unwrap();
         rest.split([',', '}']).next().unwrap().parse().unwrap()
     }
@@ -242,29 +242,29 @@ mod tests {
     fn every_subscriber_gets_every_message() {
         for (publishers, subscribers, size) in [(1, 1, 16), (1, 5, 128), (3, 2, 1_024), (1, 2, 65_536)] {
             let report = flow_against_sink(Shape::Fan, publishers, subscribers, size).unwrap();
-            let published = figure(&report, "published");
+            let published = report_field(&report, "published");
             assert!(published > 0, "{report}");
-            assert_eq!(figure(&report, "messages"), published * subscribers as u64, "{report}");
+            assert_eq!(report_field(&report, "messages"), published * subscribers as u64, "{report}");
         }
     }
 
     #[test]
-    fn publishing_to_nobody_ends_with_the_confirmation() {
+    fn publishing_without_subscribers_completes() {
         let report = flow_against_sink(Shape::Pub, 2, 1, 128).unwrap();
-        assert!(figure(&report, "published") > 0);
-        assert_eq!(figure(&report, "messages"), figure(&report, "published"));
+        assert!(report_field(&report, "published") > 0);
+        assert_eq!(report_field(&report, "messages"), report_field(&report, "published"));
     }
 
     #[test]
-    fn messages_that_nobody_asked_for_fail_the_run() {
-        // The sink has no subjects: each of the two pairs hears the other one too.
+    fn unexpected_messages_fail_the_run() {
+        // The sink ignores subjects, so each pair also receives the other's messages.
         let failure = flow_against_sink(Shape::Pairs, 2, 2, 128).unwrap_err();
         assert!(matches!(failure, Failure::Excess { .. } | Failure::Protocol(_)), "{failure}");
     }
 
     #[test]
-    fn a_server_that_hangs_up_fails_the_run() {
-        // The sink refuses queue groups.
+    fn disconnect_fails_the_run() {
+        // The sink rejects queue groups.
         let failure = flow_against_sink(Shape::Queue, 1, 2, 128).unwrap_err();
         assert!(matches!(failure, Failure::Closed { .. }), "{failure}");
     }

@@ -1,105 +1,105 @@
-//! The stream of a run and its consumers: made before the load, removed after it.
+//! Creates the benchmark's stream and consumers, and deletes them after the run.
 
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::connection::{Connection, Target, READ_BYTES};
 use crate::failure::{Failure, Result};
-use crate::link::{Link, Target, READ_BYTES};
 use crate::messages::MessageReader;
 
-/// The stream of every run.
+/// Stream name.
 pub const STREAM: &str = "BENCH";
-/// Its subjects begin so.
+/// Prefix of the stream's subjects.
 pub const SUBJECT_PREFIX: &str = "bench.";
 const INBOX: &str = "_INBOX.loadgen.api";
-/// Servers that have just started may have to agree first on who keeps the books.
-const READY_LIMIT: Duration = Duration::from_secs(30);
-/// A large stream may take long to go.
-const ANSWER_LIMIT: Duration = Duration::from_secs(20);
+/// Newly started servers may first need to elect a meta leader.
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Deleting a large stream can be slow.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// How the stream is kept.
+/// Stream settings.
 pub struct StreamPlan {
-    /// Servers that have it.
+    /// Replica count.
     pub replicas: usize,
     /// `file` or `memory`.
     pub storage: String,
 }
 
-/// Requests about streams, one at a time.
+/// A synchronous JetStream API client.
 pub struct StreamApi {
-    link: Link,
+    conn: Connection,
     reader: MessageReader,
     scratch: Vec<u8>,
-    asked: u64,
+    request_count: u64,
 }
 
 impl StreamApi {
-    /// Over a connection of its own.
+    /// Opens a dedicated connection.
     pub fn open(target: &Target) -> Result<StreamApi> {
-        let mut link = Link::connect(target, "requests")?;
-        link.send_all(format!("SUB {INBOX}.* 1\r\n").as_bytes())?;
-        Ok(StreamApi { link, reader: MessageReader::default(), scratch: vec![0; READ_BYTES], asked: 0 })
+        let mut conn = Connection::connect(target, "requests")?;
+        conn.send_all(format!("SUB {INBOX}.* 1\r\n").as_bytes())?;
+        Ok(StreamApi { conn, reader: MessageReader::default(), scratch: vec![0; READ_BYTES], request_count: 0 })
     }
 
-    /// Makes the stream anew, once the servers are ready for it.
-    pub fn make_stream(&mut self, plan: &StreamPlan) -> Result<()> {
+    /// Recreates the stream, retrying until JetStream is ready.
+    pub fn create_stream(&mut self, plan: &StreamPlan) -> Result<()> {
         let StreamPlan { replicas, storage } = plan;
         let config = format!(
             r#"{{"name":"{STREAM}","subjects":["{SUBJECT_PREFIX}>"],"retention":"limits","storage":"{storage}","num_replicas":{replicas},"max_consumers":-1,"max_msgs":-1,"max_bytes":-1,"max_age":0,"discard":"old"}}"#
         );
         let begin = Instant::now();
         loop {
-            // Nothing may be left of a run that was cut short.
-            let _none = self.call(&format!("STREAM.DELETE.{STREAM}"), "")?;
+            // Remove any stream left by an interrupted run.
+            let _deleted = self.call(&format!("STREAM.DELETE.{STREAM}"), "")?;
             match self.call(&format!("STREAM.CREATE.{STREAM}"), &config)? {
                 Ok(_) => return Ok(()),
-                Err(why) if begin.elapsed() > READY_LIMIT => return Err(Failure::Api(why)),
+                Err(error) if begin.elapsed() > READY_TIMEOUT => return Err(Failure::Api(error)),
                 Err(_) => thread::sleep(PAUSE),
             }
         }
     }
 
-    /// Removes the stream, so that the next run finds room.
+    /// Deletes the stream to free its space for the next run.
     pub fn remove_stream(&mut self) -> Result<()> {
         self.call(&format!("STREAM.DELETE.{STREAM}"), "")?.map_err(Failure::Api).map(drop)
     }
 
-    /// Makes a consumer of the stream.
-    pub fn make_consumer(&mut self, name: &str, config: &str) -> Result<()> {
+    /// Creates a consumer on the stream.
+    pub fn create_consumer(&mut self, name: &str, config: &str) -> Result<()> {
         let body = format!(r#"{{"stream_name":"{STREAM}","config":{config}}}"#);
         self.call(&format!("CONSUMER.CREATE.{STREAM}.{name}"), &body)?.map_err(Failure::Api).map(drop)
     }
 
-    /// The answer to a request, or the one that says why not.
+    /// Sends an API request. The inner result is the response or the API error.
     fn call(&mut self, name: &str, body: &str) -> Result<std::result::Result<String, String>> {
-        self.asked += 1;
-        let inbox = format!("{INBOX}.{}", self.asked);
+        self.request_count += 1;
+        let inbox = format!("{INBOX}.{}", self.request_count);
         let request = format!("PUB $JS.API.{name} {inbox} {}\r\n{body}\r\n", body.len());
-        self.link.send_all(request.as_bytes())?;
+        self.conn.send_all(request.as_bytes())?;
         let begin = Instant::now();
-        let mut answer = None;
-        while answer.is_none() {
-            if begin.elapsed() > ANSWER_LIMIT {
-                return Ok(Err(format!("{name} is not answered")));
+        let mut response = None;
+        while response.is_none() {
+            if begin.elapsed() > RESPONSE_TIMEOUT {
+                return Ok(Err(format!("{name} timed out")));
             }
-            self.link.wait_readable()?;
+            self.conn.wait_readable()?;
             let reader = &mut self.reader;
-            self.link.read(&mut self.scratch, |bytes| {
+            self.conn.read(&mut self.scratch, |bytes| {
                 reader.feed(bytes, |message| {
                     if message.subject == inbox {
                         let text = if message.headers.is_empty() { message.payload } else { message.headers };
                         let text = String::from_utf8_lossy(text).into_owned();
-                        let refused = !message.headers.is_empty() || text.contains(r#""error":"#);
-                        answer = Some(if refused { Err(text) } else { Ok(text) });
+                        let is_error = !message.headers.is_empty() || text.contains(r#""error":"#);
+                        response = Some(if is_error { Err(text) } else { Ok(text) });
                     }
                     Ok(())
                 })
             })?;
             for _ in 0..std::mem::take(&mut self.reader.pings) {
-                self.link.send_all(b"PONG\r\n")?;
+                self.conn.send_all(b"PONG\r\n")?;
             }
         }
-        Ok(answer.unwrap_or_else(|| Err(format!("{name} is not answered"))))
+        Ok(response.unwrap_or_else(|| Err(format!("{name} timed out"))))
     }
 }

@@ -1,12 +1,12 @@
-//! The receiving end of a flow: counts and checks what arrives.
+//! The subscriber of a throughput run. It counts and verifies messages.
 
+use crate::connection::{Connection, ReadStatus};
 use crate::failure::Result;
-use crate::link::{Link, Remains};
 use crate::wire::{FrameWalker, Verb};
 
 /// One connection with one or many subscriptions to messages of one size.
 pub struct Subscriber {
-    link: Link,
+    conn: Connection,
     walker: FrameWalker,
     pings_answered: u64,
     pings_sent: u64,
@@ -14,12 +14,12 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    /// A subscriber that has received nothing yet; `subscriptions` are complete protocol lines. Returns when the server
-    /// has been told, not when it has answered: see [`Subscriber::confirmed`].
-    pub fn new(mut link: Link, subject_prefix: &str, size: usize, subscriptions: &str) -> Result<Self> {
-        link.send_all(subscriptions.as_bytes())?;
+    /// Sends `subscriptions`, which are complete protocol lines, without waiting for the server. See
+    /// [`Subscriber::confirmed`].
+    pub fn new(mut conn: Connection, subject_prefix: &str, size: usize, subscriptions: &str) -> Result<Self> {
+        conn.send_all(subscriptions.as_bytes())?;
         let mut subscriber = Subscriber {
-            link,
+            conn,
             walker: FrameWalker::new(Verb::Msg, subject_prefix, size),
             pings_answered: 0,
             pings_sent: 0,
@@ -30,8 +30,8 @@ impl Subscriber {
     }
 
     /// The connection, for registration.
-    pub fn link(&self) -> &Link {
-        &self.link
+    pub fn connection(&self) -> &Connection {
+        &self.conn
     }
 
     /// Complete messages so far.
@@ -39,15 +39,15 @@ impl Subscriber {
         self.walker.messages
     }
 
-    /// The socket can give bytes again.
-    pub fn ready(&mut self) {
+    /// Marks the socket as readable.
+    pub fn set_readable(&mut self) {
         self.readable = true;
     }
 
-    /// Asks the server to answer behind everything that it has for this connection.
+    /// Sends a PING. Its PONG follows all output already queued for this connection.
     pub fn ping(&mut self) -> Result<()> {
         self.pings_sent += 1;
-        self.link.send_all(b"PING\r\n")
+        self.conn.send_all(b"PING\r\n")
     }
 
     /// Whether the server has answered every [`Subscriber::ping`].
@@ -55,20 +55,20 @@ impl Subscriber {
         self.walker.pongs == self.pings_sent
     }
 
-    /// Takes what has arrived. True when another call may find more at once.
+    /// Reads available input. Returns true if there may be more.
     pub fn receive(&mut self, scratch: &mut [u8]) -> Result<bool> {
         if !self.readable {
             return Ok(false);
         }
         let walker = &mut self.walker;
-        self.readable = self.link.read(scratch, |bytes| walker.feed(bytes))? == Remains::Maybe;
+        self.readable = self.conn.read(scratch, |bytes| walker.feed(bytes))? == ReadStatus::MaybeMore;
         while self.pings_answered < self.walker.pings {
             self.pings_answered += 1;
-            self.link.send_all(b"PONG\r\n")?;
+            self.conn.send_all(b"PONG\r\n")?;
         }
-        let answers = self.link.take_answers();
-        if !answers.is_empty() {
-            self.link.try_send(&answers)?;
+        let replies = self.conn.take_replies();
+        if !replies.is_empty() {
+            self.conn.try_send(&replies)?;
         }
         Ok(self.readable)
     }

@@ -1,10 +1,10 @@
-//! Who publishes what to whom, for every shape of flow.
+//! Publisher and subscriber layouts for each flow shape.
 
 use std::ops::Range;
 
 use crate::burst::{number_width, numbered};
 
-/// Subjects of every run begin so.
+/// Prefix of all benchmark subjects.
 pub const SUBJECT_PREFIX: &str = "bench.";
 /// Connections that share the subscriptions of [`Shape::Subjects`].
 const SUBJECT_CONNECTIONS: usize = 4;
@@ -24,34 +24,34 @@ pub enum Shape {
     Subjects,
 }
 
-/// Who gets the messages of a group's publishers.
+/// How a group's messages are distributed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Delivery {
-    /// Nobody.
-    Nobody,
+    /// There are no subscribers.
+    Discard,
     /// Each subscriber gets each message.
-    Each,
+    FanOut,
     /// Each message goes to one of the subscribers.
     One,
 }
 
-/// Publishers and subscribers that belong together; the window is kept for each group on its own.
+/// Publishers and subscribers that share a flow control window.
 #[derive(Debug)]
 pub struct Group {
     /// Index range of its publishers.
     pub publishers: Range<usize>,
     /// Index range of its subscribers.
     pub subscribers: Range<usize>,
-    /// Who gets what.
+    /// How messages are distributed.
     pub delivery: Delivery,
 }
 
-/// What a publisher sends to.
+/// The subjects that a publisher sends to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Subjects {
     /// One subject.
     One(String),
-    /// [`SUBJECT_PREFIX`] and a number of fixed width, in turn.
+    /// This many subjects, used round-robin: [`SUBJECT_PREFIX`] followed by a fixed-width number.
     Numbered(usize),
 }
 
@@ -66,21 +66,21 @@ pub struct Subscription {
     pub sid: usize,
 }
 
-/// The whole plan of a flow.
+/// The complete layout of a flow.
 pub struct Topology {
-    /// For each publisher connection, what it sends to.
+    /// The subjects of each publisher connection.
     pub publishers: Vec<Subjects>,
-    /// For each subscriber connection, its subscriptions.
+    /// The subscriptions of each subscriber connection.
     pub subscribers: Vec<Vec<Subscription>>,
-    /// Who belongs together.
+    /// Flow control groups.
     pub groups: Vec<Group>,
 }
 
 /// Plans a flow. For [`Shape::Subjects`], `subscribers` is the number of subjects.
 pub fn plan(shape: Shape, publishers: usize, subscribers: usize) -> Topology {
     match shape {
-        Shape::Pub => one_group(publishers, 0, None, Delivery::Nobody),
-        Shape::Fan => one_group(publishers, subscribers, None, Delivery::Each),
+        Shape::Pub => one_group(publishers, 0, None, Delivery::Discard),
+        Shape::Fan => one_group(publishers, subscribers, None, Delivery::FanOut),
         Shape::Queue => one_group(publishers, subscribers, Some("workers"), Delivery::One),
         Shape::Pairs => pairs(publishers),
         Shape::Subjects => subjects(publishers, subscribers),
@@ -107,7 +107,7 @@ fn pairs(count: usize) -> Topology {
             .map(|number| Group {
                 publishers: number..number + 1,
                 subscribers: number..number + 1,
-                delivery: Delivery::Each,
+                delivery: Delivery::FanOut,
             })
             .collect(),
     }
@@ -115,7 +115,7 @@ fn pairs(count: usize) -> Topology {
 
 fn subjects(publishers: usize, count: usize) -> Topology {
     let width = number_width(count);
-    // Ids start at a power of ten, so that all have one length and so have all messages.
+    // SIDs start at a power of ten, so that all MSG frames have the same length.
     let first_sid = 10usize.pow(width as u32);
     let connections = SUBJECT_CONNECTIONS.min(count);
     let subscriptions = |connection: usize| {
@@ -142,18 +142,18 @@ mod tests {
     #[test]
     fn every_numbered_subject_is_subscribed_to_exactly_once() {
         let topology = plan(Shape::Subjects, 1, 10_000);
-        let mut seen: Vec<_> = topology.subscribers.iter().flatten().map(|one| one.subject.clone()).collect();
+        let mut seen: Vec<_> = topology.subscribers.iter().flatten().map(|item| item.subject.clone()).collect();
         seen.sort();
         seen.dedup();
         assert_eq!(seen.len(), 10_000);
         assert_eq!(topology.subscribers.len(), SUBJECT_CONNECTIONS);
         let lengths: Vec<_> =
-            topology.subscribers.iter().flatten().map(|one| one.subject.len() + one.sid.to_string().len()).collect();
+            topology.subscribers.iter().flatten().map(|item| item.subject.len() + item.sid.to_string().len()).collect();
         assert!(lengths.iter().all(|length| *length == lengths[0]));
     }
 
     #[test]
-    fn pairs_do_not_hear_one_another() {
+    fn pairs_use_distinct_subjects() {
         let topology = plan(Shape::Pairs, 8, 8);
         assert_eq!(topology.groups.len(), 8);
         for (publisher, subscriptions) in topology.publishers.iter().zip(&topology.subscribers) {
@@ -163,11 +163,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_queue_shares_its_messages() {
-        assert_eq!(plan(Shape::Fan, 1, 16).groups[0].delivery, Delivery::Each);
+    fn queue_shape_load_balances() {
+        assert_eq!(plan(Shape::Fan, 1, 16).groups[0].delivery, Delivery::FanOut);
         let queue = plan(Shape::Queue, 1, 8);
         assert_eq!(queue.groups[0].delivery, Delivery::One);
-        assert!(queue.subscribers.iter().all(|one| one[0].queue == Some("workers")));
+        assert!(queue.subscribers.iter().all(|item| item[0].queue == Some("workers")));
         assert!(plan(Shape::Pub, 1, 5).subscribers.is_empty());
     }
 }

@@ -1,101 +1,102 @@
-//! Requests whose answers are timed (reference: security 5.6): which ones, and what is remembered of them meanwhile.
+//! Request sampling for service latency tracking.
 //!
-//! A share of the requests is timed at random, and those that their headers ask for: whoever traces a request through
-//! several systems finds it in the measurements. Deliberately absent: the text of a measurement, which the control plane
-//! writes.
+//! A request is tracked if it is sampled at random or if its distributed tracing headers mark it as sampled. The
+//! control plane formats and publishes the latency metric.
 
-/// Bytes of trace headers that are remembered of one request.
+/// Maximum size of the tracing headers stored per request.
 const HEADER_BYTES_MAX: usize = 4096;
 
-/// Which requests are timed.
+/// Selects the requests to track.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sampling {
-    /// So many of a hundred, and those whose headers ask for it.
+    /// This percentage of requests, plus those sampled by their tracing headers.
     Percent(u8),
-    /// Only those whose headers ask for it.
+    /// Only requests sampled by their tracing headers.
     Headers,
 }
 
-/// How the answers of a service are timed, as its export says.
+/// The latency tracking configuration of a service export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LatencySpec {
-    /// Where measurements are published, in the exporting account.
+    /// Subject for latency metrics, in the exporting account.
     pub results: Vec<u8>,
-    /// Which requests are timed.
+    /// Sampling policy.
     pub sampling: Sampling,
 }
 
-/// How a timed request ended.
+/// The outcome of a tracked request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was answered.
-    Answered,
-    /// It wants no answer.
+    /// The service responded.
+    Responded,
+    /// The request had no reply subject.
     NoReply,
-    /// Who asked has left.
-    AskerGone,
-    /// There is nobody to answer.
+    /// The requester disconnected.
+    RequesterGone,
+    /// The service had no subscribers.
     NoResponders,
-    /// No answer came in time.
+    /// The response threshold expired.
     TimedOut,
 }
 
-/// What is remembered of a timed request.
+/// Data recorded for a tracked request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Timed {
-    /// Where the measurement goes.
+pub struct LatencySample {
+    /// Subject for the latency metric.
     pub results: Box<[u8]>,
-    /// Who asked, as JSON: what the service itself was told.
+    /// The requester's `Nats-Request-Info` JSON.
     pub requestor: Box<[u8]>,
-    /// Client id of who asked.
-    pub asker: u64,
-    /// Round trip to who asked.
+    /// The requester's client ID.
+    pub requester_cid: u64,
+    /// The requester's RTT.
     pub rtt_ns: u64,
-    /// The trace headers, line by line.
+    /// Tracing header lines.
     pub header: Box<[u8]>,
-    /// When it came.
-    pub asked_ns: u64,
+    /// Time at which the request was received.
+    pub started_ns: u64,
 }
 
-impl Timed {
+impl LatencySample {
     pub(crate) fn bytes(&self) -> usize {
         self.results.len() + self.requestor.len() + self.header.len()
     }
 }
 
-/// Whether to time a request with this header block; returns its trace headers, if it was they that decided. `roll` is
-/// below 100.
-pub(crate) fn sampled(sampling: Sampling, roll: u32, block: &[u8]) -> Option<Vec<u8>> {
+/// Returns `Some` if the request should be tracked, containing its tracing headers if they triggered the sampling.
+/// `roll` is in `0..100`.
+pub(crate) fn sample_request(sampling: Sampling, roll: u32, block: &[u8]) -> Option<Vec<u8>> {
     match sampling {
         Sampling::Percent(percent) if roll < u32::from(percent) => Some(Vec::new()),
-        Sampling::Percent(_) | Sampling::Headers => asked_for(block),
+        Sampling::Percent(_) | Sampling::Headers => sampled_trace_headers(block),
     }
 }
 
-/// The trace headers of a block that ask for a measurement. The first kind of them that is there decides.
-fn asked_for(block: &[u8]) -> Option<Vec<u8>> {
-    if let Some(value) = value_of(block, b"Uber-Trace-Id") {
+/// Returns the tracing headers if they mark the request as sampled. The first format present decides: Jaeger, B3, then
+/// W3C.
+fn sampled_trace_headers(block: &[u8]) -> Option<Vec<u8>> {
+    if let Some(value) = header_value(block, b"Uber-Trace-Id") {
         let mut fields = value.split(|&b| b == b':');
         let flags = fields.nth(3).filter(|flags| matches!(flags.len(), 1 | 2) && is_odd(flags.last()));
-        return flags.filter(|_| fields.next().is_none()).map(|_| lines_of(block, is_jaeger));
+        return flags.filter(|_| fields.next().is_none()).map(|_| collect_headers(block, is_jaeger));
     }
-    match value_of(block, b"X-B3-Sampled") {
-        Some(b"1") => return Some(lines_of(block, is_b3)),
+    match header_value(block, b"X-B3-Sampled") {
+        Some(b"1") => return Some(collect_headers(block, is_b3)),
         Some(b"0") => return None,
         _ => {}
     }
-    if value_of(block, b"X-B3-TraceId").is_some() {
-        return Some(lines_of(block, is_b3));
+    if header_value(block, b"X-B3-TraceId").is_some() {
+        return Some(collect_headers(block, is_b3));
     }
-    if let Some(value) = value_of(block, b"B3") {
+    if let Some(value) = header_value(block, b"B3") {
         let fields: Vec<&[u8]> = value.split(|&b| b == b'-').take(3).collect();
         let denied = matches!(fields.as_slice(), [b"0"] | [_, _, b"0"]);
-        return (!denied).then(|| lines_of(block, |name| name.eq_ignore_ascii_case(b"B3")));
+        return (!denied).then(|| collect_headers(block, |name| name.eq_ignore_ascii_case(b"B3")));
     }
-    let value = value_of(block, b"traceparent")?;
+    let value = header_value(block, b"traceparent")?;
     let mut fields = value.split(|&b| b == b'-');
     let flags = fields.nth(3).filter(|flags| flags.len() == 2 && is_odd(flags.last()))?;
-    (fields.next().is_none() && flags.iter().all(u8::is_ascii_hexdigit)).then(|| lines_of(block, is_trace_context))
+    (fields.next().is_none() && flags.iter().all(u8::is_ascii_hexdigit))
+        .then(|| collect_headers(block, is_trace_context))
 }
 
 fn is_odd(digit: Option<&u8>) -> bool {
@@ -117,21 +118,21 @@ fn is_trace_context(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"traceparent") || name.eq_ignore_ascii_case(b"tracestate")
 }
 
-/// Names and values of the header lines.
-fn members(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+/// Iterates over header names and values.
+fn header_fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     block.split(|&b| b == b'\n').skip(1).filter_map(|line| {
         let colon = line.iter().position(|&b| b == b':')?;
         Some((line.get(..colon)?, line.get(colon + 1..)?.trim_ascii()))
     })
 }
 
-fn value_of<'a>(block: &'a [u8], wanted: &[u8]) -> Option<&'a [u8]> {
-    members(block).find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
+fn header_value<'a>(block: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
+    header_fields(block).find(|(name, _)| name.eq_ignore_ascii_case(key)).map(|(_, value)| value)
 }
 
-fn lines_of(block: &[u8], wanted: impl Fn(&[u8]) -> bool) -> Vec<u8> {
+fn collect_headers(block: &[u8], include: impl Fn(&[u8]) -> bool) -> Vec<u8> {
     let mut lines = Vec::new();
-    for (name, value) in members(block).filter(|(name, _)| wanted(name)) {
+    for (name, value) in header_fields(block).filter(|(name, _)| include(name)) {
         if lines.len() + name.len() + value.len() < HEADER_BYTES_MAX {
             lines.extend_from_slice(&[name, b":", value, b"\r\n"].concat());
         }
@@ -144,18 +145,19 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn expect(headers: &str, kept: Option<&str>) {
+    fn expect(headers: &str, expected: Option<&str>) {
         let block = format!("NATS/1.0\r\n{headers}X-Other: y\r\n\r\n");
-        let found = sampled(Sampling::Headers, 0, block.as_bytes());
-        assert_eq!(found.map(|lines| String::from_utf8(lines).unwrap()).as_deref(), kept, "{headers}");
+        let found = sample_request(Sampling::Headers, 0, block.as_bytes());
+        assert_eq!(found.map(|lines| String::from_utf8(lines).unwrap()).as_deref(), expected, "{headers}");
     }
 
     #[test]
-    fn headers_of_tracers_ask_for_a_measurement() {
+    fn tracing_headers_trigger_sampling() {
         expect("", None);
-        for (flags, asks) in [("1", true), ("0", false), ("0f", true), ("x1", true), ("001", false), ("", false)] {
+        for (flags, is_sampled) in [("1", true), ("0", false), ("0f", true), ("x1", true), ("001", false), ("", false)]
+        {
             let line = format!("uber-trace-id:1:2:3:{flags}\r\n");
-            expect(&line, asks.then_some(line.as_str()));
+            expect(&line, is_sampled.then_some(line.as_str()));
         }
         expect("Uber-Trace-Id: 1:2:3:1:5\r\n", None);
         expect("Uber-Trace-Id: 1:2:3:0\r\nX-B3-Sampled: 1\r\n", None);
@@ -163,24 +165,26 @@ mod tests {
         expect("X-B3-Sampled: 1\r\nX-B3-SpanId: s\r\n", Some("X-B3-Sampled:1\r\nX-B3-SpanId:s\r\n"));
         expect("X-B3-Sampled: 0\r\nX-B3-TraceId: t\r\n", None);
         expect("X-B3-TraceId: t\r\n", Some("X-B3-TraceId:t\r\n"));
-        for (value, asks) in [("0", false), ("a-b-0", false), ("a-b-0-p", false), ("a-b-1", true), ("d", true)] {
+        for (value, is_sampled) in [("0", false), ("a-b-0", false), ("a-b-0-p", false), ("a-b-1", true), ("d", true)] {
             let line = format!("b3:{value}\r\n");
-            expect(&line, asks.then_some(line.as_str()));
+            expect(&line, is_sampled.then_some(line.as_str()));
         }
-        for (value, asks) in [("00-a-b-01", true), ("00-a-b-00", false), ("00-a-b", false), ("00-a-b-01-x", false)] {
+        for (value, is_sampled) in
+            [("00-a-b-01", true), ("00-a-b-00", false), ("00-a-b", false), ("00-a-b-01-x", false)]
+        {
             let line = format!("traceparent:{value}\r\n");
-            expect(&line, asks.then_some(line.as_str()));
+            expect(&line, is_sampled.then_some(line.as_str()));
         }
     }
 
     #[test]
-    fn a_share_is_timed_at_random() {
-        let timed = |percent, roll| sampled(Sampling::Percent(percent), roll, b"").is_some();
-        assert!(timed(100, 99) && timed(1, 0) && !timed(1, 1));
+    fn samples_by_percentage() {
+        let is_sampled = |percent, roll| sample_request(Sampling::Percent(percent), roll, b"").is_some();
+        assert!(is_sampled(100, 99) && is_sampled(1, 0) && !is_sampled(1, 1));
     }
 
     #[test]
-    fn long_headers_are_not_kept() {
+    fn oversized_headers_are_omitted() {
         let long = "b".repeat(HEADER_BYTES_MAX);
         expect(&format!("traceparent: 00-a-b-01\r\ntracestate: {long}\r\n"), Some("traceparent:00-a-b-01\r\n"));
     }

@@ -1,11 +1,8 @@
-//! What an account imports from others, compiled: subjects of streams and of services, and how they are called at home
-//! (reference: security 5.3 to 5.5).
+//! Compiled stream and service imports.
 //!
-//! A stream import makes subscriptions of the importing account part of the exporting account's interest; a service
-//! import takes requests across. Whether an import is allowed was decided before: the control plane checks exports, and
-//! that imports form no cycle.
-//!
-//! Deliberately absent: exports. They only say who may import, which is no question of a message.
+//! A stream import adds the importer's subscriptions to the exporter's interest. A service import forwards requests to
+//! the exporter. The control plane has already checked imports against exports and for cycles, so the engine does not
+//! represent exports.
 
 mod latency;
 mod request_info;
@@ -13,66 +10,69 @@ mod responses;
 
 use std::fmt;
 
-pub(crate) use latency::sampled;
-pub use latency::{LatencySpec, Outcome, Sampling, Timed};
-pub(crate) use request_info::{push_request_info, told, with_request_info, without_request_info, RequestInfo};
-pub(crate) use responses::{Response, Responses, Ticket};
+pub(crate) use latency::sample_request;
+pub use latency::{LatencySample, LatencySpec, Outcome, Sampling};
+pub(crate) use request_info::{
+    push_request_info, request_info_json, with_request_info, without_request_info, RequestInfo,
+};
+pub(crate) use responses::{PendingResponse, ResponseId, ResponseTable};
 
 use crate::mapping::{Transform, TransformError};
 use crate::quote::quoted;
 use crate::subject;
 
-/// How many answers a request may get.
+/// The response type of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answers {
-    /// One.
-    Single,
-    /// Any number, until an empty one.
-    Stream,
+pub enum ResponseType {
+    /// One response per request.
+    Singleton,
+    /// Any number of responses, ending with an empty one.
+    Streamed,
 }
 
-/// A stream import as it was configured.
+/// The configuration of a stream import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StreamSpec {
-    /// Number of the exporting account.
+pub struct StreamImportSpec {
+    /// ID of the exporting account.
     pub exporter: u32,
-    /// Its subjects.
+    /// Subject in the exporting account.
     pub subject: Vec<u8>,
-    /// What they become here, with `$n` for the wildcards of `subject`.
+    /// Local subject; `$n` refers to the wildcards of `subject`.
     pub to: Vec<u8>,
-    /// Traces of messages show who has them here.
+    /// Show the importer's subscribers in message traces.
     pub allow_trace: bool,
 }
 
-/// A service import as it was configured.
+/// The configuration of a service import.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceSpec {
-    /// Number of the exporting account.
+pub struct ServiceImportSpec {
+    /// ID of the exporting account.
     pub exporter: u32,
-    /// The subject of requests there. With wildcards `to` refers to them by `$n`; without, every request goes there.
+    /// Subject in the exporting account. `to` refers to its wildcards as `$n`; if it is literal, all requests map to
+    /// it.
     pub subject: Vec<u8>,
-    /// The subject of requests here.
+    /// Subject in the importing account.
     pub to: Vec<u8>,
-    /// How many answers a request gets.
-    pub answers: Answers,
-    /// How long a request waits for an answer, or for the next one.
+    /// Response type of the service.
+    pub response_type: ResponseType,
+    /// Maximum wait for the first or next response.
     pub threshold_ns: u64,
-    /// The exporting account may know who asks.
+    /// Share the requester's details with the exporting account.
     pub share: bool,
-    /// Answers are timed.
+    /// Latency tracking, if enabled.
     pub latency: Option<LatencySpec>,
-    /// Traces of requests show who has them there.
+    /// Show the exporter's subscribers in message traces.
     pub allow_trace: bool,
 }
 
-/// Why imports did not compile.
+/// An invalid import.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImportError {
-    /// The subject is none.
+    /// The subject is invalid.
     Subject(Vec<u8>),
-    /// The two subjects do not fit together.
+    /// The subjects do not form a valid transform.
     Transform(TransformError),
-    /// A wildcard is not used, or twice.
+    /// A wildcard is unused or used more than once.
     Wildcards(Vec<u8>),
 }
 
@@ -81,7 +81,7 @@ impl fmt::Display for ImportError {
         match self {
             Self::Subject(text) => write!(f, "subject {} is not a valid subject", quoted(text)),
             Self::Transform(error) => error.fmt(f),
-            Self::Wildcards(to) => write!(f, "not every wildcard is used once in {}", quoted(to)),
+            Self::Wildcards(to) => write!(f, "each wildcard must be used exactly once in {}", quoted(to)),
         }
     }
 }
@@ -90,33 +90,31 @@ impl std::error::Error for ImportError {}
 
 /// A compiled stream import.
 #[derive(Debug)]
-pub(crate) struct Stream {
+pub(crate) struct StreamImport {
     pub exporter: u32,
-    /// Subjects in the exporting account.
+    /// Subject filter in the exporting account.
     pub remote: Box<[u8]>,
-    /// Subjects here.
+    /// Subject filter in the importing account.
     pub local: Box<[u8]>,
-    /// From there to here.
-    pub home: Transform,
-    /// From here to there.
-    pub abroad: Transform,
+    pub to_local: Transform,
+    pub to_remote: Transform,
     pub allow_trace: bool,
 }
 
 /// A compiled service import.
 #[derive(Debug)]
-pub(crate) struct Service {
-    pub spec: ServiceSpec,
-    /// Subjects of requests here.
+pub(crate) struct ServiceImport {
+    pub spec: ServiceImportSpec,
+    /// Subject filter in the importing account.
     pub local: Box<[u8]>,
-    /// From here to there; without, every request has the same subject there.
-    abroad: Option<Transform>,
+    /// `None` if the exported subject is a literal.
+    to_remote: Option<Transform>,
 }
 
-impl Service {
-    /// The subject that a request has in the exporting account.
-    pub fn remote(&self, subject: &[u8], out: &mut Vec<u8>) {
-        match &self.abroad {
+impl ServiceImport {
+    /// Writes the request's subject in the exporting account to `out`.
+    pub fn write_remote_subject(&self, subject: &[u8], out: &mut Vec<u8>) {
+        match &self.to_remote {
             Some(transform) => transform.apply(subject, &mut |_| 0, out),
             None => {
                 out.clear();
@@ -126,24 +124,24 @@ impl Service {
     }
 }
 
-/// Everything that one account imports.
+/// All imports of one account.
 #[derive(Debug, Default)]
 pub struct Imports {
     /// The importing account's name, as JSON.
     pub(crate) name: Box<[u8]>,
     /// The server's id, as JSON.
     pub(crate) server: Box<[u8]>,
-    pub(crate) streams: Vec<Stream>,
-    pub(crate) services: Vec<Service>,
+    pub(crate) streams: Vec<StreamImport>,
+    pub(crate) services: Vec<ServiceImport>,
 }
 
 impl Imports {
-    /// Compiles. `name` and `server` are the account's name and the server's id as JSON strings.
+    /// Compiles an account's imports. `name` and `server` are the account name and server ID as JSON strings.
     pub fn compile(
         name: &[u8],
         server: &[u8],
-        streams: Vec<StreamSpec>,
-        services: Vec<ServiceSpec>,
+        streams: Vec<StreamImportSpec>,
+        services: Vec<ServiceImportSpec>,
     ) -> Result<Self, ImportError> {
         Ok(Self {
             name: name.into(),
@@ -153,70 +151,70 @@ impl Imports {
         })
     }
 
-    /// True when nothing is imported.
+    /// Returns true if there are no imports.
     pub fn is_empty(&self) -> bool {
         self.streams.is_empty() && self.services.is_empty()
     }
 
-    /// The accounts that something is imported from.
+    /// Returns the exporting account of each import.
     pub(crate) fn exporters(&self) -> impl Iterator<Item = u32> + '_ {
         let streams = self.streams.iter().map(|stream| stream.exporter);
         streams.chain(self.services.iter().map(|service| service.spec.exporter))
     }
 
-    /// What the exporting account would call the subscription `local` that has a message `subject` of it, if the import
-    /// allows that traces show it.
-    pub(crate) fn traced_stream(&self, exporter: u32, subject: &[u8], local: &[u8]) -> Option<Vec<u8>> {
-        let fits = |stream: &&Stream| {
+    /// Maps the subscription subject `local` into the exporter's namespace. Returns `None` unless a stream import
+    /// matches `subject` and allows tracing.
+    pub(crate) fn traced_subscription(&self, exporter: u32, subject: &[u8], local: &[u8]) -> Option<Vec<u8>> {
+        let fits = |stream: &&StreamImport| {
             stream.exporter == exporter && stream.allow_trace && subject::matches(&stream.remote, subject)
         };
         let stream = self.streams.iter().find(fits)?;
-        // A subscription that is wider than the import has as much of it as is imported.
+        // Narrow the subscription to the imported subjects.
         let common = subject::intersection(&stream.local, local)?;
         let mut remote = Vec::new();
-        stream.abroad.apply(&common, &mut |_| 0, &mut remote);
+        stream.to_remote.apply(&common, &mut |_| 0, &mut remote);
         Some(remote)
     }
 
-    /// Is this still imported as it was?
-    pub(crate) fn has_service(&self, spec: &ServiceSpec) -> bool {
+    /// Returns true if an identical service import exists.
+    pub(crate) fn has_service(&self, spec: &ServiceImportSpec) -> bool {
         self.services.iter().any(|service| service.spec == *spec)
     }
 }
 
-/// The transform from `subject` to `to`, the pattern that it makes, and the way back.
-fn both_ways(subject: &[u8], to: &[u8]) -> Result<(Transform, Box<[u8]>, Transform), ImportError> {
-    let there = Transform::compile(subject, to).map_err(ImportError::Transform)?;
-    // A token of the subject that looks like the number of a wildcard would be taken for one on the way back.
-    let back = there.reversed().filter(|back| back.destination_pattern().as_deref() == Some(subject));
-    let back = back.ok_or_else(|| ImportError::Wildcards(to.into()))?;
-    let pattern = back.source().into();
-    Ok((there, pattern, back))
+/// Returns the transform from `subject` to `to`, its destination filter and its inverse.
+fn compile_reversible(subject: &[u8], to: &[u8]) -> Result<(Transform, Box<[u8]>, Transform), ImportError> {
+    let forward = Transform::compile(subject, to).map_err(ImportError::Transform)?;
+    // Reject literal tokens such as `$1`, which the inverse would treat as wildcard references.
+    let reverse = forward.reversed().filter(|reverse| reverse.destination_filter().as_deref() == Some(subject));
+    let reverse = reverse.ok_or_else(|| ImportError::Wildcards(to.into()))?;
+    let filter = reverse.source().into();
+    Ok((forward, filter, reverse))
 }
 
-fn compile_stream(spec: StreamSpec) -> Result<Stream, ImportError> {
-    let (home, local, abroad) = both_ways(&spec.subject, &spec.to)?;
-    Ok(Stream {
+fn compile_stream(spec: StreamImportSpec) -> Result<StreamImport, ImportError> {
+    let (to_local, local, to_remote) = compile_reversible(&spec.subject, &spec.to)?;
+    Ok(StreamImport {
         exporter: spec.exporter,
         remote: spec.subject.into(),
         local,
-        home,
-        abroad,
+        to_local,
+        to_remote,
         allow_trace: spec.allow_trace,
     })
 }
 
-fn compile_service(spec: ServiceSpec) -> Result<Service, ImportError> {
+fn compile_service(spec: ServiceImportSpec) -> Result<ServiceImport, ImportError> {
     if subject::has_wildcard(&spec.subject) {
-        let (_, local, abroad) = both_ways(&spec.subject, &spec.to)?;
-        return Ok(Service { spec, local, abroad: Some(abroad) });
+        let (_, local, to_remote) = compile_reversible(&spec.subject, &spec.to)?;
+        return Ok(ServiceImport { spec, local, to_remote: Some(to_remote) });
     }
     for text in [&spec.subject, &spec.to] {
         if !subject::is_valid(text) || subject::tokens(text).nth(subject::TOKENS_MAX).is_some() {
             return Err(ImportError::Subject(text.clone()));
         }
     }
-    Ok(Service { local: spec.to.clone().into(), spec, abroad: None })
+    Ok(ServiceImport { local: spec.to.clone().into(), spec, to_remote: None })
 }
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
-//! The header that tells a service in another account who asks (reference: security 5.5).
+//! The `Nats-Request-Info` header, which identifies the requester to a service in another account.
 //!
-//! Promise: a message that crosses has it exactly once, from this server. What a client wrote under that name is taken
-//! out, however it was spelled and whichever line ends it used; a header block that is none is replaced.
+//! An imported request carries exactly one such header, written by this server. Client-supplied copies are removed
+//! regardless of case or line endings, and a malformed header block is replaced.
 
 const NAME: &[u8] = b"Nats-Request-Info";
 const VERSION: &[u8] = b"NATS/1.0";
 
-/// What the header says.
+/// The contents of the header.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RequestInfo<'a> {
-    /// The account that asks, as JSON.
+    /// Requesting account, as JSON.
     pub account: &'a [u8],
-    /// The account in between, as JSON, or empty.
+    /// Intermediate account of a chained import, as JSON, or empty.
     pub service: &'a [u8],
-    /// Round trip to who asks.
+    /// The requester's RTT.
     pub rtt_ns: u64,
-    /// Members about who asks: before the account, after it, and after the round trip time.
+    /// Shared client fields in three parts: before the account, after it, and after the RTT.
     pub shared: Option<&'a [Vec<u8>; 3]>,
-    /// The server's id, as JSON, or empty; `shared` has it already.
+    /// Server ID as JSON, or empty. Ignored if `shared` is set, which already includes it.
     pub server: &'a [u8],
 }
 
@@ -48,12 +48,12 @@ pub(crate) fn push_request_info(out: &mut Vec<u8>, info: &RequestInfo<'_>) {
     out.extend_from_slice(b"}\r\n");
 }
 
-/// What the line says, as JSON.
-pub(crate) fn told(line: &[u8]) -> &[u8] {
+/// Returns the JSON value of the header line.
+pub(crate) fn request_info_json(line: &[u8]) -> &[u8] {
     line.get(NAME.len() + 2..line.len().saturating_sub(2)).unwrap_or(&[])
 }
 
-/// The message with this line in its header block; returns the length of the block.
+/// Writes the message to `out` with `line` added to its headers. Returns the new header length.
 pub(crate) fn with_request_info(header_bytes: usize, body: &[u8], line: &[u8], out: &mut Vec<u8>) -> usize {
     let (block, payload) = body.split_at(header_bytes.min(body.len()));
     out.clear();
@@ -70,7 +70,7 @@ pub(crate) fn with_request_info(header_bytes: usize, body: &[u8], line: &[u8], o
     length
 }
 
-/// A header block without that line, empty if it had no other; `None` if it does not have the line.
+/// Removes the header from a block. Returns `None` if it is absent, or an empty block if no other header remains.
 #[inline]
 pub(crate) fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
     if block.len() < NAME.len() {
@@ -85,15 +85,15 @@ pub(crate) fn without_request_info(block: &[u8]) -> Option<Vec<u8>> {
     Some(rest)
 }
 
-/// Copies the lines of other names. A line that starts with a blank belongs to the one before it.
+/// Copies all other headers. A line that starts with whitespace continues the previous header.
 fn push_other_lines(block: &[u8], out: &mut Vec<u8>) {
-    let mut ours = false;
+    let mut is_request_info = false;
     for line in block.split_inclusive(|&b| b == b'\n') {
         if !line.first().is_some_and(|&b| b == b' ' || b == b'\t') {
             let name = line.split(|&b| b == b':').next().unwrap_or(&[]);
-            ours = name.trim_ascii().eq_ignore_ascii_case(NAME);
+            is_request_info = name.trim_ascii().eq_ignore_ascii_case(NAME);
         }
-        if !ours {
+        if !is_request_info {
             out.extend_from_slice(line);
         }
     }
@@ -112,13 +112,13 @@ mod tests {
     }
 
     #[test]
-    fn the_line_comes_last() {
+    fn header_is_appended_last() {
         assert_eq!(with("", "x"), ("NATS/1.0\r\nNats-Request-Info: {}\r\n\r\nx".into(), 35));
         assert_eq!(with("NATS/1.0\r\nA: b\r\n\r\n", "x").0, "NATS/1.0\r\nA: b\r\nNats-Request-Info: {}\r\n\r\nx");
     }
 
     #[test]
-    fn lines_of_that_name_disappear_however_they_are_written() {
+    fn forged_headers_are_removed() {
         for forged in ["Nats-Request-Info: {1}", "nats-request-info:{1}", "NATS-REQUEST-INFO : {1}\r\n {1}\r\n\t{1}"] {
             let block = format!("NATS/1.0\r\nA: b\r\n{forged}\r\nC: d\r\n\r\n");
             assert_eq!(with(&block, "x").0, "NATS/1.0\r\nA: b\r\nC: d\r\nNats-Request-Info: {}\r\n\r\nx", "{forged}");
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn members_stand_in_the_order_of_nats_server() {
+    fn field_order_matches_nats_server() {
         let mut line = Vec::new();
         let plain = RequestInfo { account: b"\"I\"", rtt_ns: 7, ..RequestInfo::default() };
         push_request_info(&mut line, &plain);
@@ -148,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_block_ends_up_with_one_such_line(block in "(NATS/1.0\r\n)?([Nn]ats-[Rr]equest-[Ii]nfo ?:|A|:| |\r|\n|\r\n){0,12}(\r\n\r\n)?") {
+        fn result_has_exactly_one_request_info(block in "(NATS/1.0\r\n)?([Nn]ats-[Rr]equest-[Ii]nfo ?:|A|:| |\r|\n|\r\n){0,12}(\r\n\r\n)?") {
             let (all, length) = with(&block, "payload");
             prop_assert_eq!(&all[length..], "payload");
             let head = &all[..length];

@@ -1,282 +1,288 @@
-//! Requests that crossed into another account and may still be answered (reference: security 5.5).
+//! Service import requests that are waiting for a response.
 //!
-//! Each has a reply subject of its own, `_R_.<account>.<token>`, that nobody can guess: the token is a keyed hash of a
-//! counter, and the key never leaves the engine.
+//! Each request gets an unguessable reply subject, `_R_.<account>.<token>`. The token is a keyed hash of a counter, and
+//! the key never leaves the engine.
 //!
-//! Invariants: an account has at most [`RESPONSES_MAX`] of its requests open, in at most [`RESPONSES_BYTES_MAX`] bytes of
-//! reply subjects; beyond that its oldest are forgotten, never those of others. What is over its time is not answered,
-//! and goes when its account asks again.
+//! An account may have [`RESPONSES_MAX`] pending requests using [`RESPONSES_BYTES_MAX`] bytes. Beyond that its own
+//! oldest requests are evicted, never another account's. Expired requests accept no response and are removed on the
+//! account's next request.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
-use super::{Answers, ServiceSpec, Timed};
-use crate::hash::{seeded, siphash, BytesMap};
+use super::{LatencySample, ResponseType, ServiceImportSpec};
+use crate::hash::{seeded_state, siphash, BytesMap};
 use crate::slab::Slab;
 
-/// Requests of one account that may wait for an answer at the same time.
+/// Maximum pending requests per account.
 pub(crate) const RESPONSES_MAX: usize = 65_536;
-/// Bytes of their reply subjects.
+/// Maximum size of the reply subjects and latency samples stored per account.
 pub(crate) const RESPONSES_BYTES_MAX: usize = 16 << 20;
 
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const PREFIX: &[u8] = b"_R_.";
 const ACCOUNT_CHARS: usize = 6;
-/// As many digits as 64 bits have.
+/// Base-62 digits needed for 64 bits.
 const TOKEN_CHARS: usize = 11;
 
-/// Which request; it stays true when its place is used again.
+/// Identifies a pending request. The serial guards against slot reuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ticket {
-    number: u32,
+pub(crate) struct ResponseId {
+    slot: u32,
     serial: u64,
 }
 
-/// A request that may be answered.
+/// The state needed to route a response back to its requester.
 #[derive(Debug, Clone)]
-pub(crate) struct Response {
-    /// Account in which the answer is published.
-    pub answered_in: u32,
-    /// Account that asked.
+pub(crate) struct PendingResponse {
+    /// Account in which the response is published.
+    pub responder_account: u32,
+    /// The requester's account.
     pub account: u32,
-    /// Its own reply subject.
+    /// The original reply subject.
     pub reply: Box<[u8]>,
-    /// How many answers there may be.
-    pub answers: Answers,
-    /// How long until the next one.
+    pub response_type: ResponseType,
+    /// Maximum wait for the next response.
     pub threshold_ns: u64,
-    /// The import that the request went through; an answer that wants an answer has none.
-    pub through: Option<ServiceSpec>,
-    /// Its answer is timed; then there is only one.
-    pub timed: Option<Box<Timed>>,
+    /// The import that carried the request; `None` for a response that itself expects a reply.
+    pub import: Option<ServiceImportSpec>,
+    /// Set if latency is tracked, which implies a single response.
+    pub sample: Option<Box<LatencySample>>,
 }
 
-impl Response {
-    /// Bytes that are charged to the account.
+impl PendingResponse {
+    /// Returns the size charged to the requester's account.
     fn bytes(&self) -> usize {
-        self.reply.len() + self.timed.as_ref().map_or(0, |timed| timed.bytes())
+        self.reply.len() + self.sample.as_ref().map_or(0, |sample| sample.bytes())
     }
 }
 
 #[derive(Debug)]
-struct Open {
-    response: Response,
+struct Entry {
+    response: PendingResponse,
     subject: Box<[u8]>,
     due_ns: u64,
     serial: u64,
 }
 
-/// The open requests of one account, oldest first; those that were answered stay in the order for a while.
+/// One account's pending requests, oldest first. Completed requests are removed from `order` lazily.
 #[derive(Debug, Default)]
-struct Ledger {
-    order: VecDeque<Ticket>,
+struct AccountRequests {
+    order: VecDeque<ResponseId>,
     count: usize,
     bytes: usize,
 }
 
-/// See the module's description.
+/// The pending requests of all accounts, indexed by generated reply subject.
 #[derive(Debug)]
-pub(crate) struct Responses {
+pub(crate) struct ResponseTable {
     key: (u64, u64),
-    open: Slab<Open>,
+    open: Slab<Entry>,
     by_subject: BytesMap<u32>,
-    ledgers: HashMap<u32, Ledger>,
-    /// What reply subjects begin with in an account where there was one.
+    by_account: HashMap<u32, AccountRequests>,
+    /// Reply subject prefix of each account, created on first use.
     prefixes: HashMap<u32, Box<[u8]>>,
-    /// Those that are new.
-    news: Vec<(u32, Box<[u8]>)>,
-    /// Timed requests by when their time is over, and by who asked: with serial and number.
+    /// Prefixes whose interest has not been advertised yet.
+    new_prefixes: Vec<(u32, Box<[u8]>)>,
+    /// Indexes of latency-tracked requests: `(deadline or requester, serial, slot)`.
     by_due: BTreeSet<(u64, u64, u32)>,
-    by_asker: BTreeSet<(u64, u64, u32)>,
-    /// Timed requests that went because their time was over.
-    lapsed: Vec<Response>,
+    by_requester: BTreeSet<(u64, u64, u32)>,
+    /// Expired latency-tracked requests that have not been reported yet.
+    expired: Vec<PendingResponse>,
     serial: u64,
 }
 
-impl Responses {
-    /// Nothing is open. Whoever knows `seed` can tell the subjects.
+impl ResponseTable {
+    /// Creates an empty table. `seed` determines the reply subjects and must be secret.
     pub fn new(seed: u64) -> Self {
         Self {
             key: (siphash((seed, 0), b"key"), siphash((seed, 1), b"key")),
             open: Slab::default(),
-            by_subject: BytesMap::with_hasher(seeded(seed)),
-            ledgers: HashMap::new(),
+            by_subject: BytesMap::with_hasher(seeded_state(seed)),
+            by_account: HashMap::new(),
             prefixes: HashMap::new(),
-            news: Vec::new(),
+            new_prefixes: Vec::new(),
             by_due: BTreeSet::new(),
-            by_asker: BTreeSet::new(),
-            lapsed: Vec::new(),
+            by_requester: BTreeSet::new(),
+            expired: Vec::new(),
             serial: 0,
         }
     }
 
-    /// Could `subject` be one of ours in this account?
+    /// Returns true if `subject` has this server's reply prefix for the account.
     pub fn is_reply(&self, account: u32, subject: &[u8]) -> bool {
         subject.starts_with(PREFIX) && self.prefixes.get(&account).is_some_and(|prefix| subject.starts_with(prefix))
     }
 
-    /// The open request that `subject` answers in this account.
-    pub fn find(&self, account: u32, subject: &[u8]) -> Option<&Response> {
+    /// Returns the pending request with this reply subject in `account`.
+    pub fn find(&self, account: u32, subject: &[u8]) -> Option<&PendingResponse> {
         let open = self.open.get(*self.by_subject.get(subject)?)?;
-        Some(&open.response).filter(|response| response.answered_in == account)
+        Some(&open.response).filter(|response| response.responder_account == account)
     }
 
-    /// How many requests are open.
     #[cfg(test)]
     pub fn len(&self) -> usize {
         self.open.len()
     }
 
-    /// An account in which a request was opened for the first time, and what reply subjects begin with there.
-    pub fn take_news(&mut self) -> Option<(u32, Box<[u8]>)> {
-        self.news.pop()
+    /// Pops a newly created reply prefix and its account.
+    pub fn take_new_prefix(&mut self) -> Option<(u32, Box<[u8]>)> {
+        self.new_prefixes.pop()
     }
 
-    /// Opens a request; returns its ticket and its reply subject.
-    pub fn open(&mut self, response: Response, now_ns: u64) -> (Ticket, Box<[u8]>) {
+    /// Registers a request. Returns its ID and generated reply subject.
+    pub fn open(&mut self, response: PendingResponse, now_ns: u64) -> (ResponseId, Box<[u8]>) {
         self.serial += 1;
         let serial = self.serial;
         let (account, bytes) = (response.account, response.bytes());
-        let subject = self.subject(response.answered_in, serial);
+        let subject = self.generate_subject(response.responder_account, serial);
         let due_ns = now_ns.saturating_add(response.threshold_ns);
-        let asker = response.timed.as_ref().map(|timed| timed.asker);
-        let number = self.open.insert(Open { response, subject: subject.clone(), due_ns, serial });
-        if let Some(asker) = asker {
-            self.by_due.insert((due_ns, serial, number));
-            self.by_asker.insert((asker, serial, number));
+        let requester = response.sample.as_ref().map(|sample| sample.requester_cid);
+        let slot = self.open.insert(Entry { response, subject: subject.clone(), due_ns, serial });
+        if let Some(requester) = requester {
+            self.by_due.insert((due_ns, serial, slot));
+            self.by_requester.insert((requester, serial, slot));
         }
-        self.by_subject.insert(subject.clone(), number);
-        let ledger = self.ledgers.entry(account).or_default();
-        let ticket = Ticket { number, serial };
-        ledger.order.push_back(ticket);
-        ledger.count += 1;
-        ledger.bytes += bytes;
+        self.by_subject.insert(subject.clone(), slot);
+        let requests = self.by_account.entry(account).or_default();
+        let id = ResponseId { slot, serial };
+        requests.order.push_back(id);
+        requests.count += 1;
+        requests.bytes += bytes;
         self.trim(account, now_ns);
-        (ticket, subject)
+        (id, subject)
     }
 
-    fn subject(&mut self, account: u32, serial: u64) -> Box<[u8]> {
-        let Self { key, prefixes, news, .. } = self;
+    fn generate_subject(&mut self, account: u32, serial: u64) -> Box<[u8]> {
+        let Self { key, prefixes, new_prefixes, .. } = self;
         let key = *key;
         let prefix = prefixes.entry(account).or_insert_with(|| {
             let mut prefix = PREFIX.to_vec();
-            push_digits(&mut prefix, siphash((key.0, key.1 ^ 1), &account.to_le_bytes()), ACCOUNT_CHARS);
+            push_base62(&mut prefix, siphash((key.0, key.1 ^ 1), &account.to_le_bytes()), ACCOUNT_CHARS);
             prefix.push(b'.');
             let prefix: Box<[u8]> = prefix.into();
-            news.push((account, prefix.clone()));
+            new_prefixes.push((account, prefix.clone()));
             prefix
         });
         let mut subject = prefix.to_vec();
-        push_digits(&mut subject, siphash(key, &serial.to_le_bytes()), TOKEN_CHARS);
+        push_base62(&mut subject, siphash(key, &serial.to_le_bytes()), TOKEN_CHARS);
         subject.into()
     }
 
-    /// Takes away what is answered, outdated or too much, oldest first.
+    /// Removes completed, expired and excess requests, oldest first.
     fn trim(&mut self, account: u32, now_ns: u64) {
         loop {
-            let Some(ledger) = self.ledgers.get(&account) else { return };
-            let Some(&ticket) = ledger.order.front() else { return };
-            let full = ledger.count > RESPONSES_MAX || (ledger.bytes > RESPONSES_BYTES_MAX && ledger.count > 1);
-            let current = self.open.get(ticket.number).filter(|open| open.serial == ticket.serial);
+            let Some(requests) = self.by_account.get(&account) else { return };
+            let Some(&id) = requests.order.front() else { return };
+            let full = requests.count > RESPONSES_MAX || (requests.bytes > RESPONSES_BYTES_MAX && requests.count > 1);
+            let current = self.open.get(id.slot).filter(|open| open.serial == id.serial);
             if current.is_some_and(|open| open.due_ns > now_ns) && !full {
                 break;
             }
-            self.lapse(ticket, now_ns);
-            if let Some(ledger) = self.ledgers.get_mut(&account) {
-                ledger.order.pop_front();
+            self.close_or_expire(id, now_ns);
+            if let Some(requests) = self.by_account.get_mut(&account) {
+                requests.order.pop_front();
             }
         }
-        // A long-lived one at the front must not keep the places of all that came after it.
-        let Self { ledgers, open, .. } = self;
-        if let Some(ledger) = ledgers.get_mut(&account).filter(|ledger| ledger.order.len() > 2 * ledger.count + 64) {
-            ledger.order.retain(|ticket| open.get(ticket.number).is_some_and(|open| open.serial == ticket.serial));
+        // Compact the queue so that a long-lived request at the front does not pin the stale entries behind it.
+        let Self { by_account, open, .. } = self;
+        if let Some(requests) =
+            by_account.get_mut(&account).filter(|requests| requests.order.len() > 2 * requests.count + 64)
+        {
+            requests.order.retain(|id| open.get(id.slot).is_some_and(|open| open.serial == id.serial));
         }
     }
 
-    /// The request that is answered under `subject` in `account`, if it is open and in time. It stays open, for as long
-    /// again, when there may be more answers than this one of `bytes`.
-    pub fn answer(&mut self, account: u32, subject: &[u8], bytes: usize, now_ns: u64) -> Option<(Ticket, Response)> {
-        let number = *self.by_subject.get(subject)?;
-        let open = self.open.get_mut(number).filter(|open| open.response.answered_in == account)?;
+    /// Returns the unexpired request for a response of `bytes` bytes. A non-empty streamed response renews the
+    /// deadline; any other response closes the request.
+    pub fn match_response(
+        &mut self,
+        account: u32,
+        subject: &[u8],
+        bytes: usize,
+        now_ns: u64,
+    ) -> Option<(ResponseId, PendingResponse)> {
+        let slot = *self.by_subject.get(subject)?;
+        let open = self.open.get_mut(slot).filter(|open| open.response.responder_account == account)?;
         let response = open.response.clone();
-        let ticket = Ticket { number, serial: open.serial };
+        let id = ResponseId { slot, serial: open.serial };
         let in_time = open.due_ns > now_ns;
-        if in_time && response.answers == Answers::Stream && bytes > 0 {
+        if in_time && response.response_type == ResponseType::Streamed && bytes > 0 {
             open.due_ns = now_ns.saturating_add(response.threshold_ns);
         } else {
-            self.lapse(ticket, now_ns);
+            self.close_or_expire(id, now_ns);
         }
-        in_time.then_some((ticket, response))
+        in_time.then_some((id, response))
     }
 
-    /// Nobody is going to answer, or to hear it. A request that is closed already stays so.
-    pub fn close(&mut self, ticket: Ticket) -> Option<Response> {
-        self.open.get(ticket.number).filter(|open| open.serial == ticket.serial)?;
-        let open = self.open.remove(ticket.number)?;
+    /// Removes a request. Returns `None` if it is already closed.
+    pub fn close(&mut self, id: ResponseId) -> Option<PendingResponse> {
+        self.open.get(id.slot).filter(|open| open.serial == id.serial)?;
+        let open = self.open.remove(id.slot)?;
         self.by_subject.remove(&open.subject);
-        if let Some(ledger) = self.ledgers.get_mut(&open.response.account) {
-            ledger.count = ledger.count.saturating_sub(1);
-            ledger.bytes = ledger.bytes.saturating_sub(open.response.bytes());
+        if let Some(requests) = self.by_account.get_mut(&open.response.account) {
+            requests.count = requests.count.saturating_sub(1);
+            requests.bytes = requests.bytes.saturating_sub(open.response.bytes());
         }
-        if let Some(timed) = &open.response.timed {
-            self.by_due.remove(&(open.due_ns, open.serial, ticket.number));
-            self.by_asker.remove(&(timed.asker, open.serial, ticket.number));
+        if let Some(sample) = &open.response.sample {
+            self.by_due.remove(&(open.due_ns, open.serial, id.slot));
+            self.by_requester.remove(&(sample.requester_cid, open.serial, id.slot));
         }
         Some(open.response)
     }
 
-    /// Closes a request; one that is timed and over its time is kept for `take_lapsed`.
-    fn lapse(&mut self, ticket: Ticket, now_ns: u64) {
-        let over = self.open.get(ticket.number).is_some_and(|open| open.due_ns <= now_ns);
-        let closed = self.close(ticket);
-        self.lapsed.extend(closed.filter(|response| over && response.timed.is_some()));
+    /// Closes a request, queueing it for `take_expired` if it is tracked and past its deadline.
+    fn close_or_expire(&mut self, id: ResponseId, now_ns: u64) {
+        let is_expired = self.open.get(id.slot).is_some_and(|open| open.due_ns <= now_ns);
+        let closed = self.close(id);
+        self.expired.extend(closed.filter(|response| is_expired && response.sample.is_some()));
     }
 
-    /// The open requests that are answered in an account: their reply subjects there, and what is known of them.
-    pub fn answered_in(&self, account: u32) -> impl Iterator<Item = (&[u8], &Response)> {
-        let here = self.open.iter().filter(move |(_, open)| open.response.answered_in == account);
-        here.map(|(_, open)| (&*open.subject, &open.response))
+    /// Iterates over the requests that await a response in `account`, with their reply subjects.
+    pub fn pending_in(&self, account: u32) -> impl Iterator<Item = (&[u8], &PendingResponse)> {
+        let entries = self.open.iter().filter(move |(_, open)| open.response.responder_account == account);
+        entries.map(|(_, open)| (&*open.subject, &open.response))
     }
 
-    /// When the next timed request is over its time.
+    /// Returns the earliest deadline of a latency-tracked request.
     pub fn next_due_ns(&self) -> Option<u64> {
         self.by_due.first().map(|(due, _, _)| *due)
     }
 
-    /// A timed request whose time is over. It is closed.
-    pub fn take_lapsed(&mut self, now_ns: u64) -> Option<Response> {
-        if let Some(lapsed) = self.lapsed.pop() {
-            return Some(lapsed);
+    /// Removes and returns one expired latency-tracked request.
+    pub fn take_expired(&mut self, now_ns: u64) -> Option<PendingResponse> {
+        if let Some(expired) = self.expired.pop() {
+            return Some(expired);
         }
-        let &(_, serial, number) = self.by_due.first().filter(|(due, _, _)| *due <= now_ns)?;
-        self.close(Ticket { number, serial })
+        let &(_, serial, slot) = self.by_due.first().filter(|(due, _, _)| *due <= now_ns)?;
+        self.close(ResponseId { slot, serial })
     }
 
-    /// A timed request that this client has open. It is closed.
-    pub fn take_asked_by(&mut self, cid: u64) -> Option<Response> {
-        let &(_, serial, number) = self.by_asker.range((cid, 0, 0)..=(cid, u64::MAX, u32::MAX)).next()?;
-        self.close(Ticket { number, serial })
+    /// Removes and returns one of the client's latency-tracked requests.
+    pub fn take_by_requester(&mut self, cid: u64) -> Option<PendingResponse> {
+        let &(_, serial, slot) = self.by_requester.range((cid, 0, 0)..=(cid, u64::MAX, u32::MAX)).next()?;
+        self.close(ResponseId { slot, serial })
     }
 
-    /// The imports of `account` changed: requests go that went through what is not `kept`.
-    pub fn keep_those(&mut self, account: u32, kept: impl Fn(&ServiceSpec) -> bool) {
-        let gone: Vec<Ticket> = self
+    /// Drops the account's pending requests whose import does not satisfy `keep`.
+    pub fn retain_imports(&mut self, account: u32, keep: impl Fn(&ServiceImportSpec) -> bool) {
+        let removed: Vec<ResponseId> = self
             .open
             .iter()
             .filter(|(_, open)| open.response.account == account)
-            .filter(|(_, open)| open.response.through.as_ref().is_some_and(|through| !kept(through)))
-            .map(|(number, open)| Ticket { number, serial: open.serial })
+            .filter(|(_, open)| open.response.import.as_ref().is_some_and(|import| !keep(import)))
+            .map(|(slot, open)| ResponseId { slot, serial: open.serial })
             .collect();
-        for ticket in gone {
-            self.close(ticket);
+        for id in removed {
+            self.close(id);
         }
     }
 }
 
-fn push_digits(out: &mut Vec<u8>, mut number: u64, count: usize) {
+fn push_base62(out: &mut Vec<u8>, mut value: u64, count: usize) {
     for _ in 0..count {
-        let digit = (number % DIGITS.len() as u64) as usize;
+        let digit = (value % DIGITS.len() as u64) as usize;
         out.extend(DIGITS.get(digit));
-        number /= DIGITS.len() as u64;
+        value /= DIGITS.len() as u64;
     }
 }
 
@@ -284,56 +290,61 @@ fn push_digits(out: &mut Vec<u8>, mut number: u64, count: usize) {
 mod tests {
     use super::*;
 
-    fn request(account: u32, answers: Answers) -> Response {
-        Response {
-            answered_in: 1,
+    fn request(account: u32, response_type: ResponseType) -> PendingResponse {
+        PendingResponse {
+            responder_account: 1,
             account,
             reply: b"inbox".as_slice().into(),
-            answers,
+            response_type,
             threshold_ns: 10,
-            through: None,
-            timed: None,
+            import: None,
+            sample: None,
         }
     }
 
     #[test]
-    fn a_single_answer_closes_and_a_stream_goes_on_until_an_empty_one() {
-        let mut responses = Responses::new(1);
-        let (_, single) = responses.open(request(2, Answers::Single), 0);
-        let (_, stream) = responses.open(request(2, Answers::Stream), 0);
+    fn singleton_closes_on_first_response_and_stream_on_empty() {
+        let mut responses = ResponseTable::new(1);
+        let (_, single) = responses.open(request(2, ResponseType::Singleton), 0);
+        let (_, stream) = responses.open(request(2, ResponseType::Streamed), 0);
         assert!(single.starts_with(b"_R_.") && single.len() == 22 && single != stream);
         assert!(responses.is_reply(1, &single) && !responses.is_reply(2, &single));
-        assert!(responses.answer(2, &single, 1, 5).is_none(), "answered in another account");
-        assert!(responses.answer(1, &single, 1, 5).is_some());
-        assert!(responses.answer(1, &single, 1, 5).is_none());
-        for (bytes, now, heard) in [(1, 9, true), (1, 18, true), (0, 20, true), (1, 20, false)] {
-            assert_eq!(responses.answer(1, &stream, bytes, now).is_some(), heard);
+        assert!(
+            responses.match_response(2, &single, 1, 5).is_none(),
+            "a response from the wrong account must not match"
+        );
+        assert!(responses.match_response(1, &single, 1, 5).is_some());
+        assert!(responses.match_response(1, &single, 1, 5).is_none());
+        for (bytes, now, accepted) in [(1, 9, true), (1, 18, true), (0, 20, true), (1, 20, false)] {
+            assert_eq!(responses.match_response(1, &stream, bytes, now).is_some(), accepted);
         }
         assert_eq!(responses.len(), 0);
     }
 
     #[test]
-    fn what_is_over_its_time_is_not_answered() {
-        let mut responses = Responses::new(1);
-        let (_, subject) = responses.open(request(2, Answers::Stream), 0);
-        assert!(responses.answer(1, &subject, 1, 10).is_none());
+    fn expired_request_rejects_response() {
+        let mut responses = ResponseTable::new(1);
+        let (_, subject) = responses.open(request(2, ResponseType::Streamed), 0);
+        assert!(responses.match_response(1, &subject, 1, 10).is_none());
         assert_eq!(responses.len(), 0);
-        responses.open(request(2, Answers::Single), 0);
-        responses.open(request(2, Answers::Single), 50);
-        assert_eq!(responses.len(), 1, "outdated ones go when their account asks again");
+        responses.open(request(2, ResponseType::Singleton), 0);
+        responses.open(request(2, ResponseType::Singleton), 50);
+        assert_eq!(responses.len(), 1, "a new request must evict expired ones");
     }
 
     #[test]
-    fn an_account_that_asks_too_much_forgets_its_own_oldest() {
-        let mut responses = Responses::new(1);
-        let (_, other) = responses.open(request(3, Answers::Single), 0);
-        let (_, first) = responses.open(request(2, Answers::Single), 0);
+    fn account_over_limit_evicts_its_own_oldest() {
+        let mut responses = ResponseTable::new(1);
+        let (_, other) = responses.open(request(3, ResponseType::Singleton), 0);
+        let (_, first) = responses.open(request(2, ResponseType::Singleton), 0);
         for _ in 0..RESPONSES_MAX {
-            responses.open(request(2, Answers::Single), 0);
+            responses.open(request(2, ResponseType::Singleton), 0);
         }
         assert_eq!(responses.len(), RESPONSES_MAX + 1);
-        assert!(responses.answer(1, &first, 1, 1).is_none() && responses.answer(1, &other, 1, 1).is_some());
-        let long = Response { reply: vec![b'a'; 1 << 20].into(), ..request(4, Answers::Single) };
+        assert!(
+            responses.match_response(1, &first, 1, 1).is_none() && responses.match_response(1, &other, 1, 1).is_some()
+        );
+        let long = PendingResponse { reply: vec![b'a'; 1 << 20].into(), ..request(4, ResponseType::Singleton) };
         for _ in 0..100 {
             responses.open(long.clone(), 0);
         }
@@ -341,39 +352,52 @@ mod tests {
     }
 
     #[test]
-    fn timed_requests_are_found_by_their_time_and_by_who_asked() {
-        let timed = |asker| {
+    fn tracked_requests_are_indexed_by_deadline_and_requester() {
+        let sample = |requester| {
             let [results, requestor, header]: [Box<[u8]>; 3] = Default::default();
-            Some(Box::new(Timed { results, requestor, asker, rtt_ns: 0, header, asked_ns: 0 }))
+            Some(Box::new(LatencySample {
+                results,
+                requestor,
+                requester_cid: requester,
+                rtt_ns: 0,
+                header,
+                started_ns: 0,
+            }))
         };
-        let asked = |asker, threshold_ns| Response { timed: timed(asker), threshold_ns, ..request(2, Answers::Single) };
-        let asker = |found: Option<Response>| found.and_then(|response| response.timed).map(|timed| timed.asker);
-        let mut responses = Responses::new(1);
-        let (_, answered) = responses.open(asked(7, 10), 0);
-        let (_, late) = responses.open(asked(8, 10), 0);
-        for (who, threshold) in [(9, 50), (7, 90), (7, 99)] {
-            responses.open(asked(who, threshold), 0);
+        let tracked = |requester, threshold_ns| PendingResponse {
+            sample: sample(requester),
+            threshold_ns,
+            ..request(2, ResponseType::Singleton)
+        };
+        let requester = |found: Option<PendingResponse>| {
+            found.and_then(|response| response.sample).map(|sample| sample.requester_cid)
+        };
+        let mut responses = ResponseTable::new(1);
+        let (_, answered) = responses.open(tracked(7, 10), 0);
+        let (_, late) = responses.open(tracked(8, 10), 0);
+        for (cid, threshold) in [(9, 50), (7, 90), (7, 99)] {
+            responses.open(tracked(cid, threshold), 0);
         }
-        assert!(responses.answer(1, &answered, 1, 5).is_some());
-        assert_eq!((responses.next_due_ns(), asker(responses.take_lapsed(9))), (Some(10), None));
-        assert!(responses.answer(1, &late, 1, 12).is_none(), "too late, which is told all the same");
-        assert_eq!((asker(responses.take_lapsed(12)), asker(responses.take_lapsed(12))), (Some(8), None));
-        assert_eq!((asker(responses.take_lapsed(60)), responses.next_due_ns()), (Some(9), Some(90)));
-        let left: Vec<_> = std::iter::from_fn(|| asker(responses.take_asked_by(7))).collect();
+        assert!(responses.match_response(1, &answered, 1, 5).is_some());
+        assert_eq!((responses.next_due_ns(), requester(responses.take_expired(9))), (Some(10), None));
+        assert!(responses.match_response(1, &late, 1, 12).is_none(), "a late response must not match");
+        assert_eq!((requester(responses.take_expired(12)), requester(responses.take_expired(12))), (Some(8), None));
+        assert_eq!((requester(responses.take_expired(60)), responses.next_due_ns()), (Some(9), Some(90)));
+        let left: Vec<_> = std::iter::from_fn(|| requester(responses.take_by_requester(7))).collect();
         assert_eq!((left, responses.len(), responses.next_due_ns()), (vec![7, 7], 0, None));
     }
 
     #[test]
-    fn answered_requests_leave_no_places_behind() {
-        let mut responses = Responses::new(1);
-        let long = Response { threshold_ns: u64::MAX, ..request(2, Answers::Stream) };
+    fn closed_requests_are_compacted() {
+        let mut responses = ResponseTable::new(1);
+        let long = PendingResponse { threshold_ns: u64::MAX, ..request(2, ResponseType::Streamed) };
         responses.open(long, 0);
         for now in 0..1000 {
-            let (ticket, _) = responses.open(request(2, Answers::Single), now);
-            responses.close(ticket);
-            responses.close(ticket);
+            let (id, _) = responses.open(request(2, ResponseType::Singleton), now);
+            responses.close(id);
+            responses.close(id);
         }
-        let ledger = &responses.ledgers[&2];
-        assert!(ledger.count == 1 && ledger.bytes == 5 && ledger.order.len() < 100);
+        let requests = &responses.by_account[&2];
+        assert!(requests.count == 1 && requests.bytes == 5 && requests.order.len() < 100);
     }
 }

@@ -1,11 +1,11 @@
-//! One token of a mapping destination: a literal, `$n`, or a function in braces (reference: wire protocol 1.18).
+//! Parser for one token of a mapping destination: a literal, `$n` or a `{{function()}}`.
 
 use super::transform::TransformError;
 
-/// What a destination token asks for, before wildcard numbers are looked up in the source.
+/// A parsed destination token, with wildcard indexes not yet resolved against the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Function<'a> {
-    /// The token as it stands.
+    /// A literal token.
     Literal,
     /// `$n` or `{{wildcard(n)}}`.
     Wildcard(i64),
@@ -15,11 +15,11 @@ pub(super) enum Function<'a> {
     Random(u32),
     /// `{{split(n, separator)}}`.
     Split(i64, &'a [u8]),
-    /// `{{left(n, k)}}` and the like; the size is 0 when it leaves tokens as they are.
+    /// `{{left(n, k)}}` and similar functions. A size of 0 leaves the token unchanged.
     Cut(i64, Cut, usize),
 }
 
-/// How to cut a token at a distance from one of its ends.
+/// Functions that split or truncate a token at an offset from one end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cut {
     SplitFromLeft,
@@ -39,7 +39,7 @@ enum Name {
     Cut(Cut),
 }
 
-/// Words of each name; each word may begin with a capital.
+/// Function names split into words, each of which may be capitalized.
 const NAMES: [(&[&str], Name); 10] = [
     (&["wildcard"], Name::Wildcard),
     (&["partition"], Name::Partition),
@@ -53,20 +53,20 @@ const NAMES: [(&[&str], Name); 10] = [
     (&["right"], Name::Cut(Cut::Right)),
 ];
 
-/// True for a token that must name a known function.
+/// Returns true if `token` uses the `{{...}}` function syntax.
 pub(super) fn is_braced(token: &[u8]) -> bool {
     token.len() > 4 && token.starts_with(b"{{") && token.ends_with(b"}}")
 }
 
-/// Is `token` a call of a known function, whatever its arguments?
+/// Returns true if `token` calls a known function. Arguments are not checked.
 pub(super) fn names_known_function(token: &[u8]) -> bool {
     find_call(token).is_some()
 }
 
-/// Reads one token that was found well-formed.
+/// Parses one token of a destination that has passed the syntax checks.
 pub(super) fn parse_token(token: &[u8]) -> Result<Function<'_>, TransformError> {
     if let Some(digits) = token.strip_prefix(b"$") {
-        return Ok(integer(digits).map_or(Function::Literal, Function::Wildcard));
+        return Ok(parse_integer(digits).map_or(Function::Literal, Function::Wildcard));
     }
     if !is_braced(token) {
         return Ok(Function::Literal);
@@ -77,23 +77,23 @@ pub(super) fn parse_token(token: &[u8]) -> Result<Function<'_>, TransformError> 
     let arguments = split_arguments(arguments);
     let arguments = arguments.as_slice();
     let bad = || TransformError::BadArgument(token.to_vec());
-    let few = || TransformError::NotEnoughArguments(token.to_vec());
-    let many = || TransformError::TooManyArguments(token.to_vec());
-    let index = |text: &[u8]| integer(text.trim_ascii()).ok_or_else(bad);
+    let too_few = || TransformError::NotEnoughArguments(token.to_vec());
+    let too_many = || TransformError::TooManyArguments(token.to_vec());
+    let index = |text: &[u8]| parse_integer(text.trim_ascii()).ok_or_else(bad);
     let number = |text: &[u8]| index(text).and_then(|n| if n > i64::from(i32::MAX) { Err(bad()) } else { Ok(n) });
     let size = |text: &[u8]| index(text).and_then(|n| i32::try_from(n).map_err(|_| bad()));
     match (name, arguments) {
-        (Name::Wildcard, [b""]) => Err(few()),
+        (Name::Wildcard, [b""]) => Err(too_few()),
         (Name::Wildcard, [n]) => Ok(Function::Wildcard(index(n)?)),
         (Name::Partition, [n, tokens @ ..]) => {
             let tokens = tokens.iter().map(|text| index(text)).collect::<Result<_, _>>()?;
-            // Negative numbers count as the unsigned ones of the same 32 bits.
+            // Negative values wrap to u32.
             Ok(Function::Partition(number(n)? as u32, tokens))
         }
         (Name::Random, [n]) => Ok(Function::Random(number(n)?.max(0) as u32)),
-        // nats-server says this for too many as well.
-        (Name::Random, _) => Err(few()),
-        (Name::Split | Name::Cut(_), [] | [_]) => Err(few()),
+        // nats-server also reports "not enough arguments" when there are too many.
+        (Name::Random, _) => Err(too_few()),
+        (Name::Split | Name::Cut(_), [] | [_]) => Err(too_few()),
         (Name::Split, [n, separator]) => {
             let n = index(n)?;
             if separator.iter().any(|b| matches!(b, b' ' | b'.')) {
@@ -102,24 +102,25 @@ pub(super) fn parse_token(token: &[u8]) -> Result<Function<'_>, TransformError> 
             Ok(Function::Split(n, separator))
         }
         (Name::Cut(cut), [n, k]) => Ok(Function::Cut(index(n)?, cut, usize::try_from(size(k)?).unwrap_or(0))),
-        (Name::Partition, []) => Err(few()),
-        (Name::Wildcard | Name::Split | Name::Cut(_), _) => Err(many()),
+        (Name::Partition, []) => Err(too_few()),
+        (Name::Wildcard | Name::Split | Name::Cut(_), _) => Err(too_many()),
     }
 }
 
-/// A decimal integer with an optional sign.
-fn integer(text: &[u8]) -> Option<i64> {
+/// Parses a decimal integer with an optional sign.
+fn parse_integer(text: &[u8]) -> Option<i64> {
     std::str::from_utf8(text).ok()?.parse().ok()
 }
 
-/// Splits at commas; white space after a comma belongs to it.
+/// Splits at commas, trimming the whitespace after each one.
 fn split_arguments(arguments: &[u8]) -> Vec<&[u8]> {
     let mut parts = arguments.split(|&b| b == b',');
     let first = parts.next().into_iter();
     first.chain(parts.map(<[u8]>::trim_ascii_start)).collect()
 }
 
-/// Finds `{{ name ( arguments ) }}` of a known name in `token`; the arguments reach to the last fitting parenthesis.
+/// Finds `{{ name ( arguments ) }}` for a known function. The arguments extend to the last `)` that is followed by
+/// `}}`.
 fn find_call(token: &[u8]) -> Option<(Name, &[u8])> {
     NAMES.iter().find_map(|&(words, name)| {
         let arguments = (0..token.len()).find_map(|start| {

@@ -1,11 +1,11 @@
-//! Subject mappings of one account: weighted destinations per source (reference: wire protocol 1.18, security 5.7).
+//! An account's subject mappings, with weighted destinations.
 //!
-//! Applied once to each message that a client or leaf publishes, before the permission check and before matching; the
-//! result is not mapped again. Of several sources that match, the literal one wins, then the most specific, read token by
-//! token from the left.
+//! Mappings apply once to each message from a client or leafnode, before matching and before a client's permission
+//! check. The result is not mapped again. If several sources match, a literal one wins, then the most specific from
+//! left to right.
 //!
-//! Invariants: what the weights leave over keeps its subject, unless the source lists itself as a destination: then it is
-//! dropped. Chance comes in as an argument.
+//! If the weights total less than 100, the remaining messages keep their subject, or are dropped if the source lists
+//! itself as a destination. The caller supplies the randomness.
 
 mod function;
 mod transform;
@@ -19,55 +19,55 @@ use crate::quote::quoted;
 use crate::subject;
 use crate::subject_table::SubjectTable;
 
-/// Longest mapped subject in bytes; a message that would exceed it is dropped.
+/// Maximum length of a mapped subject. Messages that exceed it are dropped.
 pub const MAPPED_BYTES_MAX: usize = 32 << 10;
 
 const WEIGHT_MAX: u8 = 100;
 
-/// One destination of a mapping as it was configured.
+/// The configuration of one mapping destination.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DestinationSpec {
     /// Subject with `$n` and functions.
     pub subject: Vec<u8>,
-    /// Share in percent.
+    /// Weight in percent.
     pub weight: u8,
-    /// Name of the cluster it is meant for; empty for all others.
+    /// Cluster in which this destination applies; empty for the default.
     pub cluster: Vec<u8>,
 }
 
-/// One mapping as it was configured.
+/// The configuration of one mapping.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MappingSpec {
-    /// Pattern of the subjects to map.
+    /// Source subject filter.
     pub source: Vec<u8>,
-    /// Where to.
+    /// Weighted destinations.
     pub destinations: Vec<DestinationSpec>,
 }
 
-/// Why mappings did not compile. The texts are nats-server's, without the source, which a caller may put before them.
+/// An invalid mapping. Messages match nats-server's; the caller may prefix them with the source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MappingError {
-    /// The source is no subject.
+    /// The source is not a valid subject.
     Source(Vec<u8>),
-    /// A destination does not fit its source.
+    /// A destination is invalid for its source.
     Destination {
-        /// Of the mapping.
+        /// Source subject.
         source: Vec<u8>,
-        /// Of the mapping.
+        /// The invalid destination.
         destination: Vec<u8>,
-        /// What is wrong.
+        /// The underlying error.
         error: TransformError,
     },
-    /// The same destination twice.
+    /// A destination is listed twice.
     Duplicate {
-        /// Of the mapping.
+        /// Source subject.
         source: Vec<u8>,
-        /// Listed twice.
+        /// The duplicate destination.
         destination: Vec<u8>,
     },
-    /// One weight above 100.
+    /// A weight exceeds 100.
     Weight(Vec<u8>),
-    /// The weights of one cluster, or of those without, sum up to more than 100.
+    /// The weights for one cluster, or the default weights, total more than 100.
     TotalWeight(Vec<u8>),
 }
 
@@ -87,21 +87,21 @@ impl fmt::Display for MappingError {
 
 impl std::error::Error for MappingError {}
 
-/// What became of a subject.
+/// The result of applying mappings to a subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mapped {
-    /// It stays as it is; nothing was written.
+    /// The subject is unchanged and the output buffer was not written.
     Unchanged,
-    /// It is replaced by what was written.
-    To,
-    /// The message is lost, as the weights demand.
+    /// The output buffer holds the new subject.
+    Rewritten,
+    /// The message is dropped because of the weights or the length limit.
     Dropped,
 }
 
-/// A destination, chosen when the roll is below `below`; without a transform the subject stays.
+/// A destination, selected when the roll is below `cumulative_weight`. Without a transform the subject is unchanged.
 #[derive(Debug)]
 struct Choice {
-    below: u8,
+    cumulative_weight: u8,
     to: Option<Transform>,
 }
 
@@ -111,7 +111,7 @@ struct Mapping {
     choices: Vec<Choice>,
 }
 
-/// All mappings of one account, as they are on a server of one cluster.
+/// An account's mappings, compiled for one cluster.
 #[derive(Debug, Default)]
 pub struct Mappings {
     sources: Vec<Box<[u8]>>,
@@ -119,7 +119,7 @@ pub struct Mappings {
 }
 
 impl Mappings {
-    /// Compiles for a server of `cluster` (empty when it is in none). A source given twice counts as given last.
+    /// Compiles mappings for `cluster` (empty if standalone). For duplicate sources, the last one wins.
     pub fn compile(specs: &[MappingSpec], cluster: &[u8]) -> Result<Self, MappingError> {
         let mut mappings = Self::default();
         for spec in specs {
@@ -136,35 +136,35 @@ impl Mappings {
         Ok(mappings)
     }
 
-    /// The subjects that are mapped.
+    /// Returns the source subjects.
     pub fn sources(&self) -> impl Iterator<Item = &[u8]> {
         self.sources.iter().map(|source| &**source)
     }
 
-    /// True when no subject is ever mapped.
+    /// Returns true if there are no mappings.
     pub fn is_empty(&self) -> bool {
         self.table.len() == 0
     }
 
-    /// Does some source match `subject`? When not, it is never changed, which a cache may remember.
+    /// Returns true if a source matches `subject`. A negative result is safe to cache.
     #[inline]
-    pub fn concerns(&self, subject: &[u8]) -> bool {
+    pub fn matches(&self, subject: &[u8]) -> bool {
         self.find(subject).is_some()
     }
 
-    /// Maps `subject` and writes the result to `out`. `roll` is uniform in 0..100; `random(n)` gives 0 to n-1.
+    /// Maps `subject` into `out`. `roll` is uniform in `0..100`, and `random(n)` returns a value in `0..n`.
     pub fn apply(&self, subject: &[u8], roll: u32, random: &mut dyn FnMut(u32) -> u32, out: &mut Vec<u8>) -> Mapped {
         let Some(mapping) = self.find(subject) else {
             return Mapped::Unchanged;
         };
         let roll = roll % u32::from(WEIGHT_MAX);
-        match mapping.choices.iter().find(|choice| roll < u32::from(choice.below)) {
+        match mapping.choices.iter().find(|choice| roll < u32::from(choice.cumulative_weight)) {
             Some(Choice { to: Some(transform), .. }) => {
                 transform.apply(subject, random, out);
                 if out.len() > MAPPED_BYTES_MAX {
                     return Mapped::Dropped;
                 }
-                Mapped::To
+                Mapped::Rewritten
             }
             Some(Choice { to: None, .. }) => Mapped::Unchanged,
             None => Mapped::Dropped,
@@ -173,7 +173,7 @@ impl Mappings {
 
     #[inline]
     fn find(&self, subject: &[u8]) -> Option<&Mapping> {
-        // The table takes wildcards of the published subject for ordinary tokens; a mapping's `*` does not take a `>`.
+        // The table treats wildcards in a published subject as literals, but a mapping's `*` must not match `>`.
         let has_full = memchr::memchr(b'>', subject).is_some();
         let mut found = None;
         self.table.visit(subject, |mapping| {
@@ -187,7 +187,7 @@ impl Mappings {
     }
 }
 
-/// Checks all destinations and keeps those that count in `cluster`.
+/// Validates all destinations and returns those that apply in `cluster`.
 fn compile_choices(spec: &MappingSpec, cluster: &[u8]) -> Result<Vec<Choice>, MappingError> {
     let source = || spec.source.clone();
     let mut totals = HashMap::<&[u8], u8>::new();
@@ -214,15 +214,15 @@ fn compile_choices(spec: &MappingSpec, cluster: &[u8]) -> Result<Vec<Choice>, Ma
     }
     let scoped = !cluster.is_empty() && totals.contains_key(cluster);
     let group = if scoped { cluster } else { b"" };
-    let mut below = 0;
+    let mut cumulative_weight = 0;
     let mut choices = Vec::new();
     for (_, weight, transform) in transforms.into_iter().filter(|(of, ..)| *of == group) {
-        below += weight;
-        choices.push(Choice { below, to: Some(transform) });
+        cumulative_weight += weight;
+        choices.push(Choice { cumulative_weight, to: Some(transform) });
     }
     let lists_itself = spec.destinations.iter().any(|destination| destination.subject == spec.source);
-    if below < WEIGHT_MAX && !lists_itself {
-        choices.push(Choice { below: WEIGHT_MAX, to: None });
+    if cumulative_weight < WEIGHT_MAX && !lists_itself {
+        choices.push(Choice { cumulative_weight: WEIGHT_MAX, to: None });
     }
     Ok(choices)
 }

@@ -1,12 +1,12 @@
-//! Behaviour of mappings: the recorded tables, what tables cannot say, and agreement with a naive choice.
+//! Mapping tests: recorded vectors, edge cases and comparison with a naive model.
 
 use proptest::prelude::*;
 
 use super::*;
-use crate::vectors::{items, rows};
+use crate::test_vectors::{parse_list, parse_rows};
 
-fn no_chance(_: u32) -> u32 {
-    panic!("no chance wanted here")
+fn no_rng(_: u32) -> u32 {
+    panic!("unexpected call to the RNG")
 }
 
 fn spec(source: &str, destinations: &[(&str, u8, &str)]) -> MappingSpec {
@@ -33,18 +33,18 @@ fn compile(specs: &[MappingSpec]) -> Mappings {
     Mappings::compile(specs, b"").unwrap()
 }
 
-/// The subject after mapping, None when dropped.
+/// Returns the mapped subject, or `None` if the message is dropped.
 fn result(mappings: &Mappings, subject: &str, roll: u32) -> Option<String> {
     match map(mappings, subject, roll) {
         (Mapped::Unchanged, _) => Some(subject.to_string()),
-        (Mapped::To, out) => Some(out),
+        (Mapped::Rewritten, out) => Some(out),
         (Mapped::Dropped, _) => None,
     }
 }
 
 #[test]
-fn subjects_are_mapped_as_recorded() {
-    for row in rows(include_str!("../../../../spec/subjects/mappings.txt"), 4) {
+fn mappings_match_vectors() {
+    for row in parse_rows(include_str!("../../../../spec/subjects/mappings.txt"), 4) {
         let [source, destination, published, want] = row[..] else { unreachable!() };
         let mappings = compile(&[spec(source, &[(destination, 100, "")])]);
         assert_eq!(result(&mappings, published, 0).as_deref(), Some(want), "{row:?}");
@@ -52,8 +52,8 @@ fn subjects_are_mapped_as_recorded() {
 }
 
 #[test]
-fn destinations_are_judged_as_recorded() {
-    for row in rows(include_str!("../../../../spec/subjects/mapping_destinations.txt"), 3) {
+fn destination_validation_matches_vectors() {
+    for row in parse_rows(include_str!("../../../../spec/subjects/mapping_destinations.txt"), 3) {
         let [source, destination, want] = row[..] else { unreachable!() };
         let compiled = Mappings::compile(&[spec(source, &[(destination, 100, "")])], b"");
         assert_eq!(compiled.map_or_else(|error| error.to_string(), |_| String::new()), want, "{row:?}");
@@ -61,10 +61,10 @@ fn destinations_are_judged_as_recorded() {
 }
 
 #[test]
-fn weights_share_out_as_recorded() {
-    for row in rows(include_str!("../../../../spec/subjects/weights.txt"), 4) {
+fn weights_match_vectors() {
+    for row in parse_rows(include_str!("../../../../spec/subjects/weights.txt"), 4) {
         let [source, destinations, cluster, outcome] = row[..] else { unreachable!() };
-        let listed: Vec<Vec<u8>> = items(destinations);
+        let listed: Vec<Vec<u8>> = parse_list(destinations);
         let listed: Vec<Vec<&str>> =
             listed.iter().map(|item| std::str::from_utf8(item).unwrap().split(' ').collect()).collect();
         let listed: Vec<(&str, u8, &str)> = listed
@@ -77,7 +77,7 @@ fn weights_share_out_as_recorded() {
         for mapped in (0..100).filter_map(|roll| result(&mappings, &published, roll)) {
             *have.entry(mapped).or_default() += 1;
         }
-        let want = items(outcome).into_iter().map(|item| {
+        let want = parse_list(outcome).into_iter().map(|item| {
             let item = String::from_utf8(item).unwrap().replace(['*', '>'], "x");
             let (subject, share) = item.split_once(' ').unwrap();
             (subject.to_string(), share.parse().unwrap())
@@ -87,20 +87,20 @@ fn weights_share_out_as_recorded() {
 }
 
 #[test]
-fn without_a_fitting_source_nothing_changes() {
+fn unmatched_subject_is_unchanged() {
     let none = compile(&[]);
     assert!(none.is_empty());
     assert_eq!(map(&none, "a", 0), (Mapped::Unchanged, String::new()));
     let some = compile(&[spec("a.*", &[("b", 100, "")])]);
-    assert!(!some.is_empty() && some.concerns(b"a.x"));
+    assert!(!some.is_empty() && some.matches(b"a.x"));
     for subject in ["a", "a.b.c", "a..", "", "A.b", "a.>"] {
         assert_eq!(map(&some, subject, 0).0, Mapped::Unchanged, "{subject}");
-        assert!(!some.concerns(subject.as_bytes()));
+        assert!(!some.matches(subject.as_bytes()));
     }
 }
 
 #[test]
-fn the_most_specific_source_wins_and_the_result_is_not_mapped_again() {
+fn most_specific_source_wins_without_remapping() {
     let to = |source, destination| spec(source, &[(destination, 100, "")]);
     let mappings = compile(&[
         to(">", "all.>"),
@@ -124,13 +124,13 @@ fn the_most_specific_source_wins_and_the_result_is_not_mapped_again() {
 }
 
 #[test]
-fn a_source_given_twice_counts_as_given_last() {
+fn last_duplicate_source_wins() {
     let mappings = compile(&[spec("a", &[("b", 100, "")]), spec("a", &[("c", 100, "")])]);
     assert_eq!(result(&mappings, "a", 0).as_deref(), Some("c"));
 }
 
 #[test]
-fn errors_of_lists_are_named() {
+fn invalid_mappings_report_errors() {
     let text = |source, destinations| Mappings::compile(&[spec(source, destinations)], b"").unwrap_err().to_string();
     assert_eq!(text("a", &[("b", 60, ""), ("c", 60, "")]), "total weight needs to be <= 100");
     assert_eq!(text("a", &[("b", 60, "X"), ("c", 60, "X")]), "total weight needs to be <= 100");
@@ -143,27 +143,27 @@ fn errors_of_lists_are_named() {
 }
 
 #[test]
-fn random_asks_for_a_number_below_its_bound() {
+fn random_passes_its_bound_to_rng() {
     let transform = Transform::compile(b"a.*", b"b.{{random(7)}}.$1.{{ Random( 0 ) }}").unwrap();
     let mut out = Vec::new();
-    let mut asked = Vec::new();
+    let mut bounds = Vec::new();
     transform.apply(
         b"a.x",
         &mut |bound| {
-            asked.push(bound);
+            bounds.push(bound);
             bound - 1
         },
         &mut out,
     );
-    assert_eq!((out.as_slice(), asked.as_slice()), (&b"b.6.x.0"[..], &[7][..]));
+    assert_eq!((out.as_slice(), bounds.as_slice()), (&b"b.6.x.0"[..], &[7][..]));
 }
 
 #[test]
-fn cutting_counts_bytes() {
+fn slicing_counts_bytes() {
     let cut = |call: &str| {
         let transform = Transform::compile(b"a.*", format!("{{{{{call}}}}}").as_bytes()).unwrap();
         let mut out = Vec::new();
-        transform.apply("a.é!".as_bytes(), &mut no_chance, &mut out);
+        transform.apply("a.é!".as_bytes(), &mut no_rng, &mut out);
         out
     };
     assert_eq!(cut("left(1,1)"), b"\xc3");
@@ -173,29 +173,29 @@ fn cutting_counts_bytes() {
 }
 
 #[test]
-fn an_overlong_result_is_dropped() {
+fn overlong_result_is_dropped() {
     let slices = vec!["{{slicefromleft(1,1)}}"; 200].join(".");
     let mappings = compile(&[spec("a.*", &[(&slices, 100, "")])]);
-    assert_eq!(map(&mappings, "a.xyz", 0).0, Mapped::To);
+    assert_eq!(map(&mappings, "a.xyz", 0).0, Mapped::Rewritten);
     assert_eq!(map(&mappings, &format!("a.{}", "x".repeat(4_000)), 0).0, Mapped::Dropped);
     let long = vec!["x"; subject::TOKENS_MAX + 1].join(".");
     assert!(Transform::compile(b"a", long.as_bytes()).is_err() && Transform::compile(long.as_bytes(), b"a").is_err());
 }
 
 #[test]
-fn a_transform_that_only_moves_wildcards_can_be_reversed() {
-    let forth = Transform::compile(b"a.*.b.*.>", b"$2.c.{{wildcard(1)}}.>").unwrap();
-    assert!(forth.matches(b"a.x.b.y.z") && !forth.matches(b"a.x.b.y") && !forth.matches(b"a.>.b.y.z"));
-    assert_eq!(forth.destination_pattern().as_deref(), Some(&b"*.c.*.>"[..]));
-    let back = forth.reversed().unwrap();
+fn wildcard_only_transform_is_reversible() {
+    let forward = Transform::compile(b"a.*.b.*.>", b"$2.c.{{wildcard(1)}}.>").unwrap();
+    assert!(forward.matches(b"a.x.b.y.z") && !forward.matches(b"a.x.b.y") && !forward.matches(b"a.>.b.y.z"));
+    assert_eq!(forward.destination_filter().as_deref(), Some(&b"*.c.*.>"[..]));
+    let back = forward.reversed().unwrap();
     let mut out = Vec::new();
-    back.apply(b"y.c.x.z.z", &mut no_chance, &mut out);
+    back.apply(b"y.c.x.z.z", &mut no_rng, &mut out);
     assert_eq!((back.source(), out.as_slice()), (&b"*.c.*.>"[..], &b"a.x.b.y.z.z"[..]));
     for destination in ["b", "b.$1.$1.$2", "b.$1", "b.$1.{{left(2,1)}}", "b.{{random(3)}}.$1.$2", "b.$1.$0"] {
         assert!(Transform::compile(b"a.*.*", destination.as_bytes()).unwrap().reversed().is_none(), "{destination}");
     }
     let split = Transform::compile(b"a.*", b"{{split(1,-)}}").unwrap();
-    assert_eq!(split.destination_pattern(), None);
+    assert_eq!(split.destination_filter(), None);
 }
 
 fn pattern() -> impl Strategy<Value = String> {
@@ -222,7 +222,7 @@ fn ranks(pattern: &str) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn the_source_is_chosen_as_by_sorting_the_list(
+    fn source_selection_matches_naive_model(
         sources in prop::collection::btree_set(pattern(), 0..8),
         subject in published(),
     ) {
@@ -245,14 +245,14 @@ proptest! {
             None => prop_assert_eq!(have.0, Mapped::Unchanged),
             Some(want) => {
                 let n = sources.iter().position(|source| source == want).unwrap().to_string();
-                prop_assert_eq!(have.0, Mapped::To);
+                prop_assert_eq!(have.0, Mapped::Rewritten);
                 prop_assert_eq!(have.1.split('.').nth(1), Some(n.as_str()));
             }
         }
     }
 
     #[test]
-    fn every_roll_falls_to_its_share(weights in prop::collection::vec(0_u8..=25, 0..5), roll in 0_u32..100) {
+    fn roll_selects_weighted_destination(weights in prop::collection::vec(0_u8..=25, 0..5), roll in 0_u32..100) {
         let names: Vec<String> = (0..weights.len()).map(|n| format!("to.{n}")).collect();
         let listed: Vec<(&str, u8, &str)> = names.iter().zip(&weights).map(|(name, &weight)| (name.as_str(), weight, "")).collect();
         let total: u32 = weights.iter().map(|&weight| u32::from(weight)).sum();
@@ -267,11 +267,11 @@ proptest! {
     }
 
     #[test]
-    fn cuts_agree_with_naive_ones(token in "[a-c-]{1,9}", size in 1_usize..10) {
+    fn slicing_matches_naive_model(token in "[a-c-]{1,9}", size in 1_usize..10) {
         let run = |call: &str| {
             let transform = Transform::compile(b"*", format!("{{{{{call}}}}}").as_bytes()).unwrap();
             let mut out = Vec::new();
-            transform.apply(token.as_bytes(), &mut no_chance, &mut out);
+            transform.apply(token.as_bytes(), &mut no_rng, &mut out);
             String::from_utf8(out).unwrap()
         };
         let chunks = |text: &str| -> Vec<String> {
@@ -288,17 +288,17 @@ proptest! {
     }
 
     #[test]
-    fn reversing_gives_back_the_subject(tokens in prop::collection::vec("[a-z*]{1,3}", 3..5)) {
-        let forth = Transform::compile(b"*.s.*.>", b"d.$2.$1.>").unwrap();
+    fn reversed_transform_round_trips(tokens in prop::collection::vec("[a-z*]{1,3}", 3..5)) {
+        let forward = Transform::compile(b"*.s.*.>", b"d.$2.$1.>").unwrap();
         let subject = [&tokens[0], "s", &tokens[1], &tokens[2..].join(".")].join(".");
         let (mut there, mut back) = (Vec::new(), Vec::new());
-        forth.apply(subject.as_bytes(), &mut no_chance, &mut there);
-        forth.reversed().unwrap().apply(&there, &mut no_chance, &mut back);
+        forward.apply(subject.as_bytes(), &mut no_rng, &mut there);
+        forward.reversed().unwrap().apply(&there, &mut no_rng, &mut back);
         prop_assert_eq!(String::from_utf8(back).unwrap(), subject);
     }
 
     #[test]
-    fn nothing_panics_on_any_bytes(
+    fn arbitrary_input_does_not_panic(
         source in prop::collection::vec(any::<u8>(), 0..20),
         destination in "[$b.{}() a-z0-9,*>]{0,40}",
         subject in prop::collection::vec(any::<u8>(), 0..40),

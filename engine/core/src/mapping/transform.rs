@@ -1,38 +1,37 @@
-//! Turns a subject that matches a source pattern into another one (reference: wire protocol 1.18).
+//! Subject transforms, used by account mappings, imports and streams.
 //!
-//! Account mappings use it, and so do imports and streams. A transform is compiled once and applied per message; it knows
-//! neither weights nor accounts. Its output may be no valid subject (`split` of a token that consists of separators
-//! leaves an empty token); such a subject matches nothing.
+//! A transform is compiled once and applied per message. Its output can be an invalid subject, which matches nothing:
+//! for example, `split` of a token made only of separators yields an empty token.
 //!
-//! Deliberately absent: the meaning of an empty source (`>`) or destination (no transform) in stream configurations.
+//! Callers handle the stream configuration defaults for an empty source (`>`) or destination (no transform).
 
 use std::fmt;
 
 use super::function::{self, Cut, Function};
 use crate::subject::{self, TOKENS_MAX};
 
-/// Why a transform did not compile. The texts are nats-server's.
+/// An invalid transform. Messages match nats-server's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TransformError {
-    /// The source is no subject, the destination has a `*`, or only one of both has a `>`.
+    /// The source is invalid, the destination contains `*`, or only one of them ends in `>`.
     BadSubject,
-    /// A destination token that may not stand there; without it when there is nothing to show.
+    /// An invalid destination token, included if the message should show it.
     BadToken(Option<Vec<u8>>),
-    /// No function of that name.
+    /// The function name is unknown.
     UnknownFunction(Vec<u8>),
-    /// The source has no such wildcard; the number is absent when it has none at all.
+    /// The source has no wildcard with this index. The index is `None` if the source is a literal.
     IndexOutOfRange(Vec<u8>, Option<i64>),
-    /// A function wants more.
+    /// A function has too few arguments.
     NotEnoughArguments(Vec<u8>),
-    /// A function wants fewer.
+    /// A function has too many arguments.
     TooManyArguments(Vec<u8>),
-    /// An argument is no number, too large, or no separator.
+    /// An argument is not a number, is out of range or is an invalid separator.
     BadArgument(Vec<u8>),
 }
 
 impl fmt::Display for TransformError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (what, token) = match self {
+        let (reason, token) = match self {
             Self::BadSubject => return f.write_str("invalid subject"),
             Self::BadToken(None) => return f.write_str("invalid mapping destination: invalid transform"),
             Self::BadToken(Some(token)) => ("invalid transform", token),
@@ -42,7 +41,7 @@ impl fmt::Display for TransformError {
             Self::TooManyArguments(token) => ("too many arguments passed to the function", token),
             Self::BadArgument(token) => ("function argument is invalid or in the wrong format", token),
         };
-        write!(f, "invalid mapping destination: {what} in {}", String::from_utf8_lossy(token))?;
+        write!(f, "invalid mapping destination: {reason} in {}", String::from_utf8_lossy(token))?;
         match self {
             Self::IndexOutOfRange(_, Some(index)) => write!(f, ": [{index}]"),
             _ => Ok(()),
@@ -52,21 +51,21 @@ impl fmt::Display for TransformError {
 
 impl std::error::Error for TransformError {}
 
-/// One piece of the output. Numbers of tokens count from 0 in the subject.
+/// One piece of the output. Token indexes are zero-based positions in the input subject.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Piece {
     Bytes(Vec<u8>),
     Token(usize),
-    /// All tokens from here on.
+    /// All tokens from this index onwards.
     Rest(usize),
-    /// Hash of these tokens, or of the whole subject, modulo the number.
+    /// Hash of these tokens, or of the whole subject, modulo the partition count.
     Partition(u32, Option<Vec<usize>>),
     Random(u32),
     Split(usize, Vec<u8>),
     Cut(usize, Cut, usize),
 }
 
-/// A compiled source and destination.
+/// A compiled subject transform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transform {
     source: Vec<u8>,
@@ -74,10 +73,10 @@ pub struct Transform {
 }
 
 impl Transform {
-    /// Compiles, or says what is wrong with the destination.
+    /// Validates and compiles a transform.
     pub fn compile(source: &[u8], destination: &[u8]) -> Result<Self, TransformError> {
         check_destination(destination)?;
-        let ends_full = |pattern: &[u8]| subject::tokens(pattern).last() == Some(b">");
+        let ends_full = |filter: &[u8]| subject::tokens(filter).last() == Some(b">");
         if !subject::is_valid(source)
             || subject::tokens(source).nth(TOKENS_MAX).is_some()
             || subject::tokens(destination).any(|token| token == b"*")
@@ -85,13 +84,13 @@ impl Transform {
         {
             return Err(TransformError::BadSubject);
         }
-        let places = Places::of(source);
+        let positions = WildcardPositions::new(source);
         let mut pieces = Vec::new();
         for (at, token) in subject::tokens(destination).enumerate() {
             if at > 0 {
                 push_bytes(&mut pieces, b".");
             }
-            match places.piece(token)? {
+            match positions.compile_token(token)? {
                 Piece::Bytes(bytes) => push_bytes(&mut pieces, &bytes),
                 piece => pieces.push(piece),
             }
@@ -99,17 +98,17 @@ impl Transform {
         Ok(Self { source: source.to_vec(), pieces })
     }
 
-    /// The source pattern.
+    /// Returns the source filter.
     pub fn source(&self) -> &[u8] {
         &self.source
     }
 
-    /// Does the transform apply to `subject`? A `>` token in it is matched by a `>` of the source only.
+    /// Returns true if the transform applies to `subject`. A `>` token in `subject` matches only `>` in the source.
     pub fn matches(&self, subject: &[u8]) -> bool {
         subject::has_no_empty_token(subject) && subject::covers(&self.source, subject)
     }
 
-    /// Writes to `out` what becomes of `subject`, which must match the source. `random(n)` gives 0 to n-1.
+    /// Transforms `subject`, which must match the source, into `out`. `random(n)` returns a value in `0..n`.
     pub fn apply(&self, subject: &[u8], random: &mut dyn FnMut(u32) -> u32, out: &mut Vec<u8>) {
         out.clear();
         for piece in &self.pieces {
@@ -128,24 +127,24 @@ impl Transform {
         }
     }
 
-    /// What the destination looks like as a subscription: `*` for each token that depends on the subject. None when a
-    /// function may write a varying number of tokens.
-    pub fn destination_pattern(&self) -> Option<Vec<u8>> {
-        let mut pattern = Vec::new();
+    /// Returns the destination as a filter, with `*` for each variable token. Returns `None` if the number of tokens
+    /// that a function produces can vary.
+    pub fn destination_filter(&self) -> Option<Vec<u8>> {
+        let mut filter = Vec::new();
         for piece in &self.pieces {
             match piece {
-                Piece::Bytes(bytes) => pattern.extend_from_slice(bytes),
-                Piece::Token(_) | Piece::Partition(..) | Piece::Random(_) => pattern.push(b'*'),
-                Piece::Cut(_, Cut::Left | Cut::Right, _) => pattern.push(b'*'),
-                Piece::Rest(_) => pattern.push(b'>'),
+                Piece::Bytes(bytes) => filter.extend_from_slice(bytes),
+                Piece::Token(_) | Piece::Partition(..) | Piece::Random(_) => filter.push(b'*'),
+                Piece::Cut(_, Cut::Left | Cut::Right, _) => filter.push(b'*'),
+                Piece::Rest(_) => filter.push(b'>'),
                 Piece::Split(..) | Piece::Cut(..) => return None,
             }
         }
-        Some(pattern)
+        Some(filter)
     }
 
-    /// The transform that undoes this one. None unless the destination uses every wildcard of the source exactly once and
-    /// no function but `wildcard`, as imports demand.
+    /// Returns the inverse transform, as needed by imports. Returns `None` unless the destination uses each source
+    /// wildcard exactly once and no function other than `wildcard`.
     pub fn reversed(&self) -> Option<Self> {
         let mut wildcards = Vec::new();
         for piece in &self.pieces {
@@ -162,8 +161,8 @@ impl Transform {
                 back.push(b'.');
             }
             if token == b"*" {
-                let place = wildcards.iter().position(|&wildcard| wildcard == at)?;
-                back.extend_from_slice(format!("${}", place + 1).as_bytes());
+                let position = wildcards.iter().position(|&wildcard| wildcard == at)?;
+                back.extend_from_slice(format!("${}", position + 1).as_bytes());
                 used += 1;
             } else {
                 back.extend_from_slice(token);
@@ -172,11 +171,11 @@ impl Transform {
         if used != wildcards.len() {
             return None;
         }
-        Self::compile(&self.destination_pattern()?, &back).ok()
+        Self::compile(&self.destination_filter()?, &back).ok()
     }
 }
 
-/// The checks that look at the destination alone.
+/// Runs the checks that do not depend on the source.
 fn check_destination(destination: &[u8]) -> Result<(), TransformError> {
     let mut full_seen = false;
     for (at, token) in subject::tokens(destination).enumerate() {
@@ -198,30 +197,31 @@ fn check_destination(destination: &[u8]) -> Result<(), TransformError> {
     Ok(())
 }
 
-/// Where the wildcards of a source stand.
-struct Places {
+/// Token positions of the wildcards in a source.
+struct WildcardPositions {
     stars: Vec<usize>,
     full: Option<usize>,
 }
 
-impl Places {
-    fn of(source: &[u8]) -> Self {
-        let mut places = Self { stars: Vec::new(), full: None };
+impl WildcardPositions {
+    fn new(source: &[u8]) -> Self {
+        let mut positions = Self { stars: Vec::new(), full: None };
         for (at, token) in subject::tokens(source).enumerate() {
             match token {
-                b"*" => places.stars.push(at),
-                b">" => places.full = Some(at),
+                b"*" => positions.stars.push(at),
+                b">" => positions.full = Some(at),
                 _ => {}
             }
         }
-        places
+        positions
     }
 
     fn is_literal(&self) -> bool {
         self.stars.is_empty() && self.full.is_none()
     }
 
-    /// The token that wildcard `index` stands for. As in nats-server, numbers below 1 mean the first token of all.
+    /// Returns the token position of wildcard `index`. As in nats-server, an index below 1 selects the subject's first
+    /// token.
     fn find(&self, index: i64, token: &[u8]) -> Result<usize, TransformError> {
         let out_of_range = |index| Err(TransformError::IndexOutOfRange(token.to_vec(), index));
         if self.is_literal() {
@@ -233,7 +233,7 @@ impl Places {
         }
     }
 
-    fn piece(&self, token: &[u8]) -> Result<Piece, TransformError> {
+    fn compile_token(&self, token: &[u8]) -> Result<Piece, TransformError> {
         if token == b">" {
             return Ok(self.full.map_or_else(|| Piece::Bytes(token.to_vec()), Piece::Rest));
         }
@@ -254,7 +254,7 @@ impl Places {
     }
 }
 
-/// Neighbouring literals become one piece.
+/// Appends a literal, merging it with a preceding one.
 fn push_bytes(pieces: &mut Vec<Piece>, bytes: &[u8]) {
     match pieces.last_mut() {
         Some(Piece::Bytes(last)) => last.extend_from_slice(bytes),
@@ -278,7 +278,7 @@ fn token_at(subject: &[u8], at: usize) -> &[u8] {
     rest.split(|&b| b == b'.').next().unwrap_or(rest)
 }
 
-/// FNV-1a of the parts one after another, modulo `parts`.
+/// Returns the FNV-1a hash of the concatenated tokens, modulo `parts`.
 fn partition<'a>(parts: u32, tokens: impl Iterator<Item = &'a [u8]>) -> u32 {
     let mut hash = 0x811c_9dc5_u32;
     for &b in tokens.flatten() {
@@ -328,7 +328,7 @@ fn write_split(token: &[u8], separator: &[u8], out: &mut Vec<u8>) {
     write_parts(parts, out);
 }
 
-/// The UTF-8 characters of a token; what is none is cut into bytes.
+/// Splits a token into UTF-8 characters, yielding invalid sequences byte by byte.
 fn characters(token: &[u8]) -> impl Iterator<Item = &[u8]> {
     token.utf8_chunks().flat_map(|chunk| {
         let valid = chunk.valid();
@@ -337,7 +337,7 @@ fn characters(token: &[u8]) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-/// Sizes of 0 and of the whole token or more leave the token as it is.
+/// Applies `cut`. The token is unchanged if `size` is 0 or at least its length.
 fn write_cut(token: &[u8], cut: Cut, size: usize, out: &mut Vec<u8>) {
     if size == 0 || size >= token.len() {
         return out.extend_from_slice(token);

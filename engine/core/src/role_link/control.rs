@@ -1,6 +1,6 @@
-//! `CTL` lines: what a role link adds to the route protocol.
+//! `CTL` lines, the role link's extension to the route protocol.
 //!
-//! The upper half of an `id` is the Raft group of a stream; the router treats the lower half as opaque.
+//! The upper 32 bits of an `id` are the stream's Raft group; the router treats the lower bits as opaque.
 
 /// A subject in an account, with the queue group that must be subscribed to it, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,11 +16,12 @@ pub(super) enum Control<'a> {
     Sequence { id: u64 },
     /// To the router: report literal interest in a deliver subject, now and whenever it changes.
     Watch { id: u64, address: Address<'a> },
-    /// To the router: end that watch.
+    /// To the router: cancel a watch.
     Unwatch { id: u64 },
-    /// To the router: report if the inbox of a waiting pull request loses its interest within the next seconds.
+    /// To the router: report if a waiting pull request's inbox loses interest in the next few seconds.
     Probe { id: u64, address: Address<'a> },
-    /// To the router: stop advertising a subscription, but still pass on what other servers have already sent.
+    /// To the router: stop advertising a subscription, but keep forwarding messages that other servers have already
+    /// sent.
     Drain { address: Address<'a> },
     /// From the router: the delivery had no receiver.
     Undelivered { id: u64 },
@@ -32,42 +33,42 @@ pub(super) enum Control<'a> {
     Pause { group: u32, paused: bool },
 }
 
-fn number(word: &[u8]) -> Option<u64> {
-    std::str::from_utf8(word).ok()?.parse().ok()
+fn parse_number(token: &[u8]) -> Option<u64> {
+    std::str::from_utf8(token).ok()?.parse().ok()
 }
 
-fn address<'a>(mut words: impl Iterator<Item = &'a [u8]>) -> Option<Address<'a>> {
-    Some(Address { account: words.next()?, subject: words.next()?, queue: words.next() })
+fn parse_address<'a>(mut tokens: impl Iterator<Item = &'a [u8]>) -> Option<Address<'a>> {
+    Some(Address { account: tokens.next()?, subject: tokens.next()?, queue: tokens.next() })
 }
 
 impl<'a> Control<'a> {
-    /// Parses what follows `CTL `.
+    /// Parses the arguments of a `CTL` line.
     pub fn parse(line: &'a [u8]) -> Option<Self> {
-        let mut words = line.split(|&byte| byte == b' ');
-        let (verb, id) = (words.next()?, number(words.next()?)?);
+        let mut tokens = line.split(|&byte| byte == b' ');
+        let (verb, id) = (tokens.next()?, parse_number(tokens.next()?)?);
         Some(match verb {
             b"SEQ" => Self::Sequence { id },
-            b"WATCH" => Self::Watch { id, address: address(words)? },
+            b"WATCH" => Self::Watch { id, address: parse_address(tokens)? },
             b"UNWATCH" => Self::Unwatch { id },
-            b"PROBE" => Self::Probe { id, address: address(words)? },
-            b"DRAIN" => Self::Drain { address: address(words)? },
+            b"PROBE" => Self::Probe { id, address: parse_address(tokens)? },
+            b"DRAIN" => Self::Drain { address: parse_address(tokens)? },
             b"UNDELIVERED" => Self::Undelivered { id },
             b"INTEREST" | b"NOINTEREST" => Self::Interest { id, interested: verb == b"INTEREST" },
-            b"GONE" => Self::Gone { id, subject: words.next()? },
+            b"GONE" => Self::Gone { id, subject: tokens.next()? },
             b"PAUSE" | b"RESUME" => Self::Pause { group: id.try_into().ok()?, paused: verb == b"PAUSE" },
             _ => return None,
         })
     }
 
-    /// The whole protocol line.
-    pub fn line(self) -> Vec<u8> {
-        let words = |address: Address<'a>| [Some(address.account), Some(address.subject), address.queue];
+    /// Encodes the complete protocol line.
+    pub fn encode(self) -> Vec<u8> {
+        let tokens = |address: Address<'a>| [Some(address.account), Some(address.subject), address.queue];
         let (verb, id, arguments) = match self {
             Self::Sequence { id } => ("SEQ", id, [None; 3]),
-            Self::Watch { id, address } => ("WATCH", id, words(address)),
+            Self::Watch { id, address } => ("WATCH", id, tokens(address)),
             Self::Unwatch { id } => ("UNWATCH", id, [None; 3]),
-            Self::Probe { id, address } => ("PROBE", id, words(address)),
-            Self::Drain { address } => ("DRAIN", 0, words(address)),
+            Self::Probe { id, address } => ("PROBE", id, tokens(address)),
+            Self::Drain { address } => ("DRAIN", 0, tokens(address)),
             Self::Undelivered { id } => ("UNDELIVERED", id, [None; 3]),
             Self::Interest { id, interested } => (if interested { "INTEREST" } else { "NOINTEREST" }, id, [None; 3]),
             Self::Gone { id, subject } => ("GONE", id, [Some(subject), None, None]),
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_parses_back() {
+    fn control_lines_round_trip() {
         let address = Address { account: b"A", subject: b"a.b", queue: None };
         for control in [
             Control::Sequence { id: u64::MAX },
@@ -108,7 +109,7 @@ mod tests {
             Control::Pause { group: 7, paused: true },
             Control::Pause { group: 7, paused: false },
         ] {
-            let line = control.line();
+            let line = control.encode();
             assert_eq!(Control::parse(&line[4..line.len() - 2]), Some(control));
         }
     }

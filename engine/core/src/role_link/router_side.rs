@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::control::{group_of, Address, Control};
 use super::watches::{Destination, Key, Watch, Watches};
-use crate::conn::{Kind, Sub};
+use crate::conn::{ConnKind, Sub};
 use crate::engine::Engine;
 use crate::event::Event;
-use crate::gateway_replies::RoutedReply;
+use crate::gateway_replies::GatewayReply;
 use crate::message::Message;
 use crate::reserved::{is_delivery, may_be_stream_output, THROTTLE_QUEUE};
 
@@ -19,21 +19,21 @@ pub(crate) const ROUTE_BACKLOG_BYTES: usize = 16 << 20;
 pub const THROTTLED_READ_BYTES: usize = 64 << 10;
 /// How long a probe lasts. The jetstream_node renews it sooner.
 const PROBE_NS: u64 = 8_000_000_000;
-/// Room on a control line for the verb, sizes, queue weight and gateway reply prefix.
+/// Control line space reserved for the verb, sizes, queue weight and gateway reply prefix.
 const LINE_OVERHEAD_BYTES: usize = 64;
 /// Minimum time between two reports of dropped frames.
 const REPORT_INTERVAL_NS: u64 = 1_000_000_000;
 
-/// Input of one connection that went to streams which are behind.
+/// Input from one connection that was sent to backlogged streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Throttled {
-    /// How much.
+    /// Size in bytes.
     pub bytes: usize,
-    /// The connection is another server's, so pausing it also delays unrelated clients.
+    /// The peer is a server, so pausing it also delays unrelated clients.
     pub is_shared: bool,
 }
 
-/// The router's state about its role links.
+/// The router's role link state.
 #[derive(Debug, Default)]
 pub(crate) struct JetStreamLink {
     slot: Option<u32>,
@@ -46,7 +46,7 @@ pub(crate) struct JetStreamLink {
     /// Role links with a backlog.
     backlogged: BTreeSet<u32>,
     throttled: Throttled,
-    /// A reason for throttling has ended since the drive last asked.
+    /// A throttle has been lifted since the last `take_released`.
     released: bool,
     dropped: u64,
     next_report_ns: u64,
@@ -58,26 +58,26 @@ impl JetStreamLink {
         self.slot
     }
 
-    pub(crate) fn note_backlog(&mut self, link: u32) {
+    pub(crate) fn record_backlog(&mut self, link: u32) {
         self.backlogged.insert(link);
     }
 
-    pub(crate) fn note_slow_route(&mut self, route: u32) {
+    pub(crate) fn record_slow_route(&mut self, route: u32) {
         self.slow_routes.push(route);
     }
 
     /// Counts a dropped frame. Returns a line for the log, at most once a second.
-    pub(crate) fn note_drop(&mut self, cid: u64, reason: &str, now_ns: u64) -> Option<Event> {
+    pub(crate) fn record_drop(&mut self, cid: u64, reason: &str, now_ns: u64) -> Option<Event> {
         self.dropped += 1;
         if now_ns < self.next_report_ns {
             return None;
         }
         self.next_report_ns = now_ns + REPORT_INTERVAL_NS;
-        Some(Event::Slow { cid, text: format!("Dropped {reason} ({} dropped in total)", self.dropped).into() })
+        Some(Event::SlowConsumer { cid, text: format!("Dropped {reason} ({} dropped in total)", self.dropped).into() })
     }
 
-    pub(crate) fn rules_changed(&mut self) {
-        self.watches.rules_changed();
+    pub(crate) fn recheck_all_watches(&mut self) {
+        self.watches.mark_all_dirty();
     }
 
     pub(crate) fn next_due_ns(&self) -> Option<u64> {
@@ -100,13 +100,13 @@ impl Engine {
         self.jetstream = JetStreamLink { slot, released: true, ..JetStreamLink::default() };
     }
 
-    fn tell_jetstream(&mut self, control: Control<'_>) {
+    fn send_to_jetstream(&mut self, control: Control<'_>) {
         if let Some(slot) = self.jetstream.slot {
-            self.send(slot, &control.line());
+            self.send(slot, &control.encode());
         }
     }
 
-    pub(crate) fn control_from_jetstream(&mut self, slot: u32, line: &[u8], now_ns: u64) {
+    pub(crate) fn handle_jetstream_control(&mut self, slot: u32, line: &[u8], now_ns: u64) {
         let watch = |address: Address<'_>, interested, expires_ns| Watch {
             account: address.account.into(),
             subject: address.subject.into(),
@@ -132,72 +132,74 @@ impl Engine {
 
     pub(crate) fn report_drop(&mut self, slot: u32, reason: &str, now_ns: u64) {
         let cid = self.conns.get(slot).map_or(0, |conn| conn.admission.cid);
-        if let Some(event) = self.jetstream.note_drop(cid, reason, now_ns) {
+        if let Some(event) = self.jetstream.record_drop(cid, reason, now_ns) {
             self.events.push(event);
         }
     }
 
     /// Whether other servers would accept a control line with these arguments. The link itself has no such limit, but a
     /// longer line would close the route or leafnode connection that it was passed on to.
-    pub(crate) fn fits_a_route(&self, arguments: [&[u8]; 3]) -> bool {
+    pub(crate) fn fits_route_control_line(&self, arguments: [&[u8]; 3]) -> bool {
         let bytes: usize = arguments.iter().map(|argument| argument.len()).sum();
         bytes + LINE_OVERHEAD_BYTES <= self.peer_control_line_max()
     }
 
-    /// Publishes a message of the jetstream_node as originating at this server. Returns the number of receivers.
-    pub(crate) fn publish_from_jetstream(&mut self, message: &Message<'_>, remembered: Option<u32>) -> u64 {
-        let message = Message { named: None, is_stream_output: may_be_stream_output(message.reply), ..*message };
-        if let Some(route) = remembered {
-            return self.originate(&message, route);
+    /// Publishes a jetstream_node message as if it originated on this server. Returns the number of receivers.
+    pub(crate) fn publish_from_jetstream(&mut self, message: &Message<'_>, cached: Option<u32>) -> u64 {
+        let message = Message { queue_filter: None, is_stream_output: may_be_stream_output(message.reply), ..*message };
+        if let Some(matched) = cached {
+            return self.deliver_with_imports(&message, matched);
         }
         let mappings = self.accounts.get(message.account as usize).and_then(|account| {
-            let is_internal = account.guard(message.subject).is_internal();
+            let is_internal = account.subject_scope(message.subject).is_internal();
             account.mappings.as_ref().filter(|_| !is_internal)
         });
-        if mappings.is_some_and(|mappings| mappings.concerns(message.subject)) {
-            let Some(subject) = self.mapped(message.account, message.subject.to_vec()) else { return 0 };
-            let route = self.route_for(message.account, &subject);
-            return self.originate(&Message { subject: &subject, ..message }, route);
+        if mappings.is_some_and(|mappings| mappings.matches(message.subject)) {
+            let Some(subject) = self.map_subject(message.account, message.subject.to_vec()) else { return 0 };
+            let matched = self.match_subject(message.account, &subject);
+            return self.deliver_with_imports(&Message { subject: &subject, ..message }, matched);
         }
-        let route = self.route_for(message.account, message.subject);
-        self.remember_routed(message.from, message.account, message.subject, route);
-        self.originate(&message, route)
+        let matched = self.match_subject(message.account, message.subject);
+        self.cache_routed_match(message.from, message.account, message.subject, matched);
+        self.deliver_with_imports(&message, matched)
     }
 
-    /// Reports the outcome of a consumer delivery. Must be called for each one, since deliveries are counted, not named.
+    /// Reports the outcome of a consumer delivery. Must be called for every delivery, because IDs are implicit and
+    /// sequential.
     #[inline]
-    pub(crate) fn account_for_delivery(&mut self, reply: &[u8], receivers: u64) {
+    pub(crate) fn record_delivery(&mut self, reply: &[u8], receivers: u64) {
         if !is_delivery(reply) {
             return;
         }
         let id = self.jetstream.next_delivery;
         self.jetstream.next_delivery = id.wrapping_add(1);
         if receivers == 0 {
-            self.tell_jetstream(Control::Undelivered { id });
+            self.send_to_jetstream(Control::Undelivered { id });
         }
         while let Some(route) = self.jetstream.slow_routes.pop() {
             let routes = self.jetstream.paused.entry(group_of(id)).or_default();
             if routes.insert(route) && routes.len() == 1 {
-                self.tell_jetstream(Control::Pause { group: group_of(id), paused: true });
+                self.send_to_jetstream(Control::Pause { group: group_of(id), paused: true });
             }
         }
     }
 
     // Interest.
 
-    /// A subscription to `pattern` came or went, here or at another server.
-    pub(crate) fn note_interest(&mut self, account: u32, pattern: &[u8], queue: Option<&[u8]>, added: bool) {
+    /// Updates watches and throttles after a local or remote subscription to `filter` is added or removed.
+    pub(crate) fn notify_watches(&mut self, account: u32, filter: &[u8], queue: Option<&[u8]>, added: bool) {
         if queue == Some(THROTTLE_QUEUE) {
             self.jetstream.released |= !added;
         } else if !self.jetstream.watches.is_empty() {
-            self.jetstream.watches.interest_changed(account, pattern);
-            for (exporter, remote) in self.abroad(account, pattern) {
+            self.jetstream.watches.interest_changed(account, filter);
+            for (exporter, remote) in self.exporter_subjects(account, filter) {
                 self.jetstream.watches.interest_changed(exporter, &remote);
             }
         }
     }
 
-    /// Reports what changed for the watches. Runs after each frame, so a report precedes the client's next request.
+    /// Reports interest changes for dirty watches. Runs after each frame, so that a report precedes the client's next
+    /// request.
     #[inline]
     pub(crate) fn check_watches(&mut self) {
         if self.jetstream.watches.has_dirty() {
@@ -214,16 +216,16 @@ impl Engine {
             Key::Deliver(_) => self.has_literal_interest(to, watch.queue.as_deref()),
             Key::Inbox(..) => self.has_interest(to),
         });
-        self.jetstream.watches.checked(key, destination, interested);
+        self.jetstream.watches.record_check(key, destination, interested);
         // A request can cross a gateway before the interest in its inbox does: wait for the next probe.
-        let is_early = watch.interested.is_none() && RoutedReply::read(&watch.subject).is_some();
+        let is_early = watch.interested.is_none() && GatewayReply::parse(&watch.subject).is_some();
         match *key {
             Key::Deliver(id) if watch.interested != Some(interested) => {
-                self.tell_jetstream(Control::Interest { id, interested });
+                self.send_to_jetstream(Control::Interest { id, interested });
             }
             Key::Inbox(id, _) if !interested && !is_early => {
                 self.jetstream.watches.remove(key);
-                self.tell_jetstream(Control::Gone { id, subject: &watch.subject });
+                self.send_to_jetstream(Control::Gone { id, subject: &watch.subject });
             }
             _ => {}
         }
@@ -231,21 +233,21 @@ impl Engine {
 
     fn destination_of(&mut self, watch: &Watch) -> Option<Destination> {
         let mut account = *self.account_names.get(&watch.account)?;
-        let mapped = self.mapped(account, watch.subject.to_vec())?;
+        let mapped = self.map_subject(account, watch.subject.to_vec())?;
         let mut subject = mapped.as_slice();
         // Each step leads to an older request, so the chain ends.
-        while self.crossings.responses.is_reply(account, subject) {
-            let response = self.crossings.responses.find(account, subject)?;
+        while self.imports.responses.is_reply(account, subject) {
+            let response = self.imports.responses.find(account, subject)?;
             (account, subject) = (response.account, &response.reply);
         }
-        let subject = RoutedReply::read(subject).map_or(subject, |routed| routed.reply);
+        let subject = GatewayReply::parse(subject).map_or(subject, |routed| routed.reply);
         Some(Destination { account, subject: subject.into() })
     }
 
     fn has_interest(&mut self, to: &Destination) -> bool {
-        let route = self.route_for(to.account, &to.subject);
-        let route = self.accounts.get(to.account as usize).and_then(|account| account.routes.get(route));
-        route.is_some_and(|route| !route.is_empty())
+        let matched = self.match_subject(to.account, &to.subject);
+        let matched = self.accounts.get(to.account as usize).and_then(|account| account.match_cache.get(matched));
+        matched.is_some_and(|matched| !matched.is_empty())
     }
 
     /// As in nats-server, a wildcard subscription binds a push consumer only from behind a gateway.
@@ -257,7 +259,7 @@ impl Engine {
             };
             let mut found = false;
             if let Some(account) = self.accounts.get(account as usize) {
-                account.interest.matching(subject, |subs| {
+                account.sublist.for_each_match(subject, |subs| {
                     found |= subs.iter().filter_map(|&sub| self.subs.get(sub)).any(binds);
                 });
             }
@@ -272,26 +274,27 @@ impl Engine {
 
     // Back-pressure.
 
-    /// Charges a message for a stream that is behind to the connection it came from.
+    /// Charges a message for a backlogged stream to the connection that sent it.
     #[cold]
     pub(crate) fn throttle(&mut self, message: &Message<'_>) {
         let Some(conn) = self.conns.get(message.from) else { return };
-        // Role links and our own routes carry Raft traffic. The router at the other end throttles the real publisher.
+        // Never throttle role links or natsfleet routes, which carry Raft traffic. The remote router throttles the
+        // publisher.
         if conn.kind.is_in_node() || conn.admission.natsfleet {
             return;
         }
         let throttled = &mut self.jetstream.throttled;
         throttled.bytes += message.subject.len() + message.tail.len();
-        throttled.is_shared = conn.kind != Kind::Client;
-        self.full |= throttled.bytes >= THROTTLED_READ_BYTES;
+        throttled.is_shared = conn.kind != ConnKind::Client;
+        self.needs_flush |= throttled.bytes >= THROTTLED_READ_BYTES;
     }
 
-    /// What the last `feed` sent to streams that are behind.
+    /// Returns and resets the amount of input that the last `feed` sent to backlogged streams.
     pub fn take_throttled(&mut self) -> Throttled {
         std::mem::take(&mut self.jetstream.throttled)
     }
 
-    /// Whether throttled publishers may go on.
+    /// Returns true, once, if throttled publishers may resume.
     pub fn take_released(&mut self) -> bool {
         std::mem::take(&mut self.jetstream.released)
     }
@@ -317,7 +320,7 @@ impl Engine {
             !routes.is_empty()
         });
         for group in resumed {
-            self.tell_jetstream(Control::Pause { group, paused: false });
+            self.send_to_jetstream(Control::Pause { group, paused: false });
         }
     }
 }

@@ -15,7 +15,7 @@ pub(super) enum Key {
     Inbox(u64, Box<[u8]>),
 }
 
-/// Where a watched subject leads after mappings and service-import replies.
+/// The final target of a watched subject, after mappings and service import replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Destination {
     pub account: u32,
@@ -27,7 +27,7 @@ pub(super) struct Watch {
     pub account: Box<[u8]>,
     pub subject: Box<[u8]>,
     pub queue: Option<Box<[u8]>>,
-    /// `None` while the account is unknown, or if the subject leads nowhere.
+    /// `None` if the account is unknown or the subject cannot be resolved.
     pub destination: Option<Destination>,
     /// The result of the last check; `None` before the first.
     pub interested: Option<bool>,
@@ -70,7 +70,7 @@ impl Watches {
     }
 
     /// Records the result of a check.
-    pub fn checked(&mut self, key: &Key, destination: Option<Destination>, interested: bool) {
+    pub fn record_check(&mut self, key: &Key, destination: Option<Destination>, interested: bool) {
         let Some(watch) = self.by_key.get_mut(key) else { return };
         watch.interested = Some(interested);
         if watch.destination == destination {
@@ -91,23 +91,23 @@ impl Watches {
         }
     }
 
-    /// A subscription to `pattern` came or went.
-    pub fn interest_changed(&mut self, account: u32, pattern: &[u8]) {
+    /// Marks the watches affected by a subscription change on `filter` as dirty.
+    pub fn interest_changed(&mut self, account: u32, filter: &[u8]) {
         let Some(subjects) = self.by_destination.get(&account) else { return };
-        if !subject::has_wildcard(pattern) {
-            return self.dirty.extend(subjects.get(pattern).into_iter().flatten().cloned());
+        if !subject::has_wildcard(filter) {
+            return self.dirty.extend(subjects.get(filter).into_iter().flatten().cloned());
         }
-        let prefix = pattern.split(|&byte| byte == b'*' || byte == b'>').next().unwrap_or(&[]);
+        let prefix = filter.split(|&byte| byte == b'*' || byte == b'>').next().unwrap_or(&[]);
         let candidates = subjects.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         for (watched, keys) in candidates.take_while(|(watched, _)| watched.starts_with(prefix)) {
-            if subject::matches(pattern, watched) {
+            if subject::matches(filter, watched) {
                 self.dirty.extend(keys.iter().cloned());
             }
         }
     }
 
-    /// Accounts, mappings or imports changed.
-    pub fn rules_changed(&mut self) {
+    /// Marks every watch as dirty after accounts, mappings or imports change.
+    pub fn mark_all_dirty(&mut self) {
         if self.dirty.len() < self.by_key.len() {
             self.dirty.extend(self.by_key.keys().cloned());
         }

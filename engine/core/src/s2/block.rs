@@ -1,14 +1,14 @@
-//! S2 blocks, read: a size, then literals and copies of what came before.
+//! S2 block decoder. A block is a length followed by literals and back-references (copies).
 //!
-//! Two bits of a tag say which: literal, or a copy with an offset of 11, 16 or 32 bits. A copy with an 11-bit offset of zero
-//! repeats the offset of the copy before it, at any length.
+//! The low two bits of a tag select a literal or a copy with an 11-, 16- or 32-bit offset. An 11-bit offset of zero
+//! repeats the previous copy's offset.
 
 use super::error::S2Error;
 
-/// Copies and literals of at most this many bytes are moved as so many, where there is room.
+/// Copies and literals up to this size use one fixed-size move if the buffers have space.
 const STRIDE: usize = 16;
 
-/// The size that a block claims to stand for, and how many bytes tell it.
+/// Returns a block's declared decoded size and the length of that varint.
 pub fn read_size(block: &[u8]) -> Result<(usize, usize), S2Error> {
     let mut size = 0u64;
     for (at, &byte) in block.iter().take(5).enumerate() {
@@ -23,7 +23,7 @@ pub fn read_size(block: &[u8]) -> Result<(usize, usize), S2Error> {
     Err(S2Error::BlockCorrupt)
 }
 
-/// Decodes a whole block that stands for at most `max` bytes behind `out`. On an error `out` is as it was.
+/// Decodes a block of at most `max` decoded bytes and appends it to `out`. On error, `out` is unchanged.
 pub fn decode_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), S2Error> {
     let (size, skip) = read_size(block)?;
     if size > max {
@@ -48,7 +48,7 @@ fn decode_ops(ops: &[u8], plain: &mut [u8]) -> Option<()> {
         match tag & 3 {
             0 => {
                 (length, from) = literal_length(ops, from, tag)?;
-                literal(ops, from, plain, to, length)?;
+                copy_literal(ops, from, plain, to, length)?;
                 from += length;
                 to += length;
                 continue;
@@ -63,15 +63,15 @@ fn decode_ops(ops: &[u8], plain: &mut [u8]) -> Option<()> {
                 }
             }
             2 => {
-                offset = little_endian(ops, from + 1, 2)?;
+                offset = read_le(ops, from + 1, 2)?;
                 (length, from) = (usize::from(tag >> 2) + 1, from + 3);
             }
             _ => {
-                offset = little_endian(ops, from + 1, 4)?;
+                offset = read_le(ops, from + 1, 4)?;
                 (length, from) = (usize::from(tag >> 2) + 1, from + 5);
             }
         }
-        copy(plain, to, offset, length)?;
+        copy_match(plain, to, offset, length)?;
         to += length;
     }
     (to == plain.len()).then_some(())
@@ -82,30 +82,30 @@ fn literal_length(ops: &[u8], from: usize, tag: u8) -> Option<(usize, usize)> {
         short @ 0..=59 => Some((usize::from(short) + 1, from + 1)),
         long => {
             let bytes = usize::from(long) - 59;
-            Some((little_endian(ops, from + 1, bytes)?.checked_add(1)?, from + 1 + bytes))
+            Some((read_le(ops, from + 1, bytes)?.checked_add(1)?, from + 1 + bytes))
         }
     }
 }
 
 fn repeat_length(ops: &[u8], from: usize, short: usize) -> Option<(usize, usize)> {
-    let (beyond, bytes) = match short {
+    let (base, bytes) = match short {
         0..=4 => return Some((short + 4, from)),
         5 => (4, 1),
         6 => (1 << 8, 2),
         _ => (1 << 16, 3),
     };
-    Some((little_endian(ops, from, bytes)? + beyond + 4, from + bytes))
+    Some((read_le(ops, from, bytes)? + base + 4, from + bytes))
 }
 
-fn little_endian(ops: &[u8], from: usize, bytes: usize) -> Option<usize> {
+fn read_le(ops: &[u8], from: usize, bytes: usize) -> Option<usize> {
     let digits = ops.get(from..from + bytes)?;
     Some(digits.iter().rev().fold(0, |value, &byte| value << 8 | usize::from(byte)))
 }
 
-fn literal(ops: &[u8], from: usize, plain: &mut [u8], to: usize, length: usize) -> Option<()> {
+fn copy_literal(ops: &[u8], from: usize, plain: &mut [u8], to: usize, length: usize) -> Option<()> {
     if length <= STRIDE {
         if let (Some(source), Some(target)) = (ops.get(from..from + STRIDE), plain.get_mut(to..to + STRIDE)) {
-            // What is too much is overwritten by what follows.
+            // Later operations overwrite the excess bytes.
             target.copy_from_slice(source);
             return Some(());
         }
@@ -115,8 +115,8 @@ fn literal(ops: &[u8], from: usize, plain: &mut [u8], to: usize, length: usize) 
     Some(())
 }
 
-/// Copies `length` bytes from `offset` before `to`; with an offset smaller than the length they repeat.
-fn copy(plain: &mut [u8], to: usize, offset: usize, length: usize) -> Option<()> {
+/// Copies `length` bytes starting `offset` bytes before `to`. Overlapping ranges repeat the pattern.
+fn copy_match(plain: &mut [u8], to: usize, offset: usize, length: usize) -> Option<()> {
     if offset == 0 || offset > to || length > plain.len() - to {
         return None;
     }
@@ -133,7 +133,7 @@ fn copy(plain: &mut [u8], to: usize, offset: usize, length: usize) -> Option<()>
         plain.get_mut(to..to + length)?.fill(byte);
         return Some(());
     }
-    // Each round doubles what there is to copy from.
+    // Each iteration doubles the available source.
     let (mut done, mut ready) = (0, offset);
     while done < length {
         let take = ready.min(length - done);
@@ -148,7 +148,7 @@ fn copy(plain: &mut [u8], to: usize, offset: usize, length: usize) -> Option<()>
 mod tests {
     use super::*;
 
-    fn decoded(block: &[u8]) -> Result<Vec<u8>, S2Error> {
+    fn decode(block: &[u8]) -> Result<Vec<u8>, S2Error> {
         let mut out = b"before".to_vec();
         decode_block(block, 1 << 20, &mut out)?;
         assert!(out.starts_with(b"before"));
@@ -156,14 +156,14 @@ mod tests {
     }
 
     #[test]
-    fn literals_and_copies_of_all_kinds_are_read() {
-        // 6 literal bytes; an 11-bit copy of 4; a 16-bit one of 3; a 32-bit one of 2.
+    fn decodes_literals_and_all_copy_types() {
+        // 6 literal bytes, then copies of 4, 3 and 2 bytes with 11-, 16- and 32-bit offsets.
         let block = [15, 5 << 2, b'a', b'b', b'c', b'd', b'e', b'f', 1, 6, 2 << 2 | 2, 4, 0, 1 << 2 | 3, 1, 0, 0, 0];
-        assert_eq!(decoded(&block).unwrap(), b"abcdefabcdabccc");
+        assert_eq!(decode(&block).unwrap(), b"abcdefabcdabccc");
     }
 
     #[test]
-    fn the_last_offset_is_repeated_at_every_length() {
+    fn decodes_all_repeat_lengths() {
         for (length, tail) in [
             (4usize, vec![1u8, 0]),
             (8, vec![4 << 2 | 1, 0]),
@@ -183,29 +183,29 @@ mod tests {
             // abc, then a copy of one byte at offset 3.
             block.extend([2 << 2, b'a', b'b', b'c', 2, 3, 0]);
             block.extend(&tail);
-            let plain = decoded(&block).unwrap();
+            let plain = decode(&block).unwrap();
             assert_eq!(plain.len(), 4 + length);
             assert!(plain.iter().zip(b"abc".iter().cycle()).all(|(got, want)| got == want), "{length}");
         }
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn corrupt_blocks_are_rejected() {
         for (name, block) in [
             ("no size", &[0x80u8][..]),
             ("a size of six bytes", &[0x80, 0x80, 0x80, 0x80, 0x80, 1]),
             ("a size of 33 bits", &[0xff, 0xff, 0xff, 0xff, 0x7f]),
-            ("too little", &[2, 0, b'a']),
-            ("too much", &[1, 1 << 2, b'a', b'b']),
-            ("a literal cut", &[4, 3 << 2, b'a']),
-            ("a literal's length cut", &[4, 61 << 2, 0]),
+            ("output too short", &[2, 0, b'a']),
+            ("output too long", &[1, 1 << 2, b'a', b'b']),
+            ("truncated literal", &[4, 3 << 2, b'a']),
+            ("truncated literal length", &[4, 61 << 2, 0]),
             ("a copy from before the block", &[5, 0, b'a', 1, 2]),
-            ("a copy from nowhere", &[4, 0, b'a', 2 << 2 | 2, 0, 0]),
+            ("copy with zero offset", &[4, 0, b'a', 2 << 2 | 2, 0, 0]),
             ("a repeat without a copy", &[5, 0, b'a', 1, 0]),
-            ("a repeat cut", &[200, 1, 0, b'a', 2, 1, 0, 5 << 2 | 1, 0]),
-            ("an offset cut", &[5, 0, b'a', 3, 1, 0]),
+            ("truncated repeat", &[200, 1, 0, b'a', 2, 1, 0, 5 << 2 | 1, 0]),
+            ("truncated offset", &[5, 0, b'a', 3, 1, 0]),
         ] {
-            assert_eq!(decoded(block), Err(S2Error::BlockCorrupt), "{name}");
+            assert_eq!(decode(block), Err(S2Error::BlockCorrupt), "{name}");
         }
         assert_eq!(decode_block(&[0x81, 0x80, 0x40], 1 << 20, &mut Vec::new()), Err(S2Error::ChunkTooLong));
     }

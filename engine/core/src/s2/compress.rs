@@ -1,33 +1,37 @@
-//! S2 blocks, written: repetitions become copies, the rest literals.
+//! S2 block encoder.
 
-use super::effort::Effort;
-use super::matches::{common, word, Depth, Matches, Tables, MATCH_MIN};
+use super::level::Level;
+use super::matches::{load_u32, match_length, HashChains, SearchDepth, Tables, MATCH_MIN};
 
-/// Offsets that a short copy can have.
-const NEAR: usize = 1 << 11;
-/// Offsets that a copy of 16 bits can have.
-pub(super) const FAR: usize = 1 << 16;
-/// The last bytes of a block are literals, so that words can be read without looking.
-const TAIL: usize = 16;
+/// Exclusive limit of an 11-bit copy offset.
+const COPY1_OFFSET_LIMIT: usize = 1 << 11;
+/// Exclusive limit of a 16-bit copy offset.
+pub(super) const COPY2_OFFSET_LIMIT: usize = 1 << 16;
+/// The match search stops this far from the end, so that word loads stay in bounds.
+const INPUT_MARGIN: usize = 16;
 
-/// The tables of one thread. Empty until first used; what they hold has no meaning between blocks.
+/// Per-thread hash tables, allocated on first use. No state carries over between blocks.
 #[derive(Debug, Default)]
 pub struct Compressor {
     tables: Tables,
 }
 
-/// Appends the block for `plain`. It may be larger than `plain` where nothing repeats. No effort is as `Fast`.
-pub fn encode_block(plain: &[u8], effort: Effort, compressor: &mut Compressor, block: &mut Vec<u8>) {
+/// Appends the encoded block, which can be larger than incompressible input. `Level::None` is treated as `Fast`.
+pub fn encode_block(plain: &[u8], level: Level, compressor: &mut Compressor, block: &mut Vec<u8>) {
     push_size(block, plain.len());
-    let mut ops = Ops { plain, block, emitted: 0, offset: 0 };
-    if plain.len() > TAIL {
-        match effort {
-            Effort::None | Effort::Fast => fast(&mut ops, &mut compressor.tables),
-            Effort::Better => searched(&mut ops, &mut compressor.tables, Depth { looks: 6, enough: 64 }),
-            Effort::Best => searched(&mut ops, &mut compressor.tables, Depth { looks: 48, enough: 512 }),
+    let mut writer = BlockWriter { plain, block, emitted: 0, offset: 0 };
+    if plain.len() > INPUT_MARGIN {
+        match level {
+            Level::None | Level::Fast => encode_fast(&mut writer, &mut compressor.tables),
+            Level::Better => {
+                encode_lazy(&mut writer, &mut compressor.tables, SearchDepth { max_candidates: 6, nice_length: 64 })
+            }
+            Level::Best => {
+                encode_lazy(&mut writer, &mut compressor.tables, SearchDepth { max_candidates: 48, nice_length: 512 })
+            }
         }
     }
-    ops.literals(plain.len());
+    writer.emit_literals(plain.len());
 }
 
 fn push_size(block: &mut Vec<u8>, size: usize) {
@@ -39,83 +43,86 @@ fn push_size(block: &mut Vec<u8>, size: usize) {
     block.push(left as u8);
 }
 
-/// One candidate a position, and larger steps the longer nothing was found.
-fn fast(ops: &mut Ops<'_>, tables: &mut Tables) {
-    let plain = ops.plain;
-    let end = plain.len() - TAIL;
-    let mut quick = tables.quick(plain.len());
+/// Greedy search with one candidate per position. The step grows with the distance since the last match.
+fn encode_fast(writer: &mut BlockWriter<'_>, tables: &mut Tables) {
+    let plain = writer.plain;
+    let end = plain.len() - INPUT_MARGIN;
+    let mut table = tables.fast_table(plain.len());
     let mut at = 1;
     while at < end {
-        let here = word(plain, at);
-        let found = quick.exchange(here, at);
-        if ops.offset != 0 && ops.offset < at && word(plain, at + 1) == word(plain, at + 1 - ops.offset) {
-            // What came last often comes again at the same distance.
-            at = ops.copy_at(at + 1, ops.offset);
+        let current = load_u32(plain, at);
+        let candidate = table.replace(current, at);
+        if writer.offset != 0
+            && writer.offset < at
+            && load_u32(plain, at + 1) == load_u32(plain, at + 1 - writer.offset)
+        {
+            // Try the previous offset first, since it often repeats.
+            at = writer.emit_match(at + 1, writer.offset);
             continue;
         }
-        if found < at && word(plain, found) == here && pays(plain, found, at) {
-            at = ops.copy_at(at, at - found);
+        if candidate < at && load_u32(plain, candidate) == current && is_worth_copying(plain, candidate, at) {
+            at = writer.emit_match(at, at - candidate);
             if at < end {
-                quick.exchange(word(plain, at - 2), at - 2);
+                table.replace(load_u32(plain, at - 2), at - 2);
             }
             continue;
         }
-        at += 1 + ((at - ops.emitted) >> 6);
+        at += 1 + ((at - writer.emitted) >> 6);
     }
 }
 
-/// A far copy takes five bytes.
-fn pays(plain: &[u8], found: usize, at: usize) -> bool {
-    at - found < FAR || word(plain, found + 4) == word(plain, at + 4)
+/// A copy with a 32-bit offset costs five bytes, so it needs a match of at least eight.
+fn is_worth_copying(plain: &[u8], candidate: usize, at: usize) -> bool {
+    at - candidate < COPY2_OFFSET_LIMIT || load_u32(plain, candidate + 4) == load_u32(plain, at + 4)
 }
 
-/// The best of many candidates, unless the next position has a better one.
-fn searched(ops: &mut Ops<'_>, tables: &mut Tables, depth: Depth) {
-    let plain = ops.plain;
-    let end = plain.len() - TAIL;
-    let mut matches = Matches::new(tables, plain, depth);
+/// Lazy matching: takes the best hash chain candidate unless the next position has a better one.
+fn encode_lazy(writer: &mut BlockWriter<'_>, tables: &mut Tables, depth: SearchDepth) {
+    let plain = writer.plain;
+    let end = plain.len() - INPUT_MARGIN;
+    let mut matches = HashChains::new(tables, plain, depth);
     let mut at = 1;
     while at < end {
-        let Some(mut best) = matches.best(at, ops.offset) else {
-            at += 1 + ((at - ops.emitted) >> 8);
+        let Some(mut best) = matches.best(at, writer.offset) else {
+            at += 1 + ((at - writer.emitted) >> 8);
             continue;
         };
-        while best.length < depth.enough && at + 1 < end {
-            match matches.best(at + 1, ops.offset) {
+        while best.length < depth.nice_length && at + 1 < end {
+            match matches.best(at + 1, writer.offset) {
                 Some(next) if next.gain > best.gain + 1 => (best, at) = (next, at + 1),
                 _ => break,
             }
         }
-        at = ops.copy_at(at, best.offset);
+        at = writer.emit_match(at, best.offset);
     }
 }
 
-/// The operations of a block, written as they are found.
-struct Ops<'a> {
+/// Emits the literals and copies of a block.
+struct BlockWriter<'a> {
     plain: &'a [u8],
     block: &'a mut Vec<u8>,
-    /// What was written stands for the bytes before this.
+    /// Input before this position has been encoded.
     emitted: usize,
     /// The offset of the last copy.
     offset: usize,
 }
 
-impl Ops<'_> {
-    /// Writes a copy of what repeats at `at`, in both directions; returns the position behind it.
-    fn copy_at(&mut self, at: usize, offset: usize) -> usize {
+impl BlockWriter<'_> {
+    /// Extends the match at `at` in both directions and emits it. Returns its end position.
+    fn emit_match(&mut self, at: usize, offset: usize) -> usize {
         let plain = self.plain;
         let mut start = at;
         while start > self.emitted && start > offset && plain.get(start - 1) == plain.get(start - 1 - offset) {
             start -= 1;
         }
-        let end = at + common(plain, at - offset, at);
-        self.literals(start);
-        self.copy(offset, end - start);
+        let end = at + match_length(plain, at - offset, at);
+        self.emit_literals(start);
+        self.emit_copy(offset, end - start);
         self.emitted = end;
         end
     }
 
-    fn literals(&mut self, until: usize) {
+    fn emit_literals(&mut self, until: usize) {
         let Some(bytes) = self.plain.get(self.emitted..until).filter(|bytes| !bytes.is_empty()) else { return };
         let last = bytes.len() - 1;
         match last {
@@ -128,31 +135,31 @@ impl Ops<'_> {
         self.emitted = until;
     }
 
-    fn copy(&mut self, offset: usize, length: usize) {
-        let known = std::mem::replace(&mut self.offset, offset) == offset;
+    fn emit_copy(&mut self, offset: usize, length: usize) {
+        let same_offset = std::mem::replace(&mut self.offset, offset) == offset;
         let [low, high, third, fourth] = (offset as u32).to_le_bytes();
-        if (MATCH_MIN..12).contains(&length) && offset < NEAR && !(known && length <= 8) {
+        if (MATCH_MIN..12).contains(&length) && offset < COPY1_OFFSET_LIMIT && !(same_offset && length <= 8) {
             self.block.extend([(high << 5) | ((length - 4) as u8) << 2 | 1, low]);
             return;
         }
-        if known && length >= 4 {
-            self.repeat(length);
+        if same_offset && length >= 4 {
+            self.emit_repeat(length);
             return;
         }
-        // What does not fit one copy follows as a repeat, which wants four bytes at least.
+        // The remainder of a long match is emitted as a repeat, which must be at least four bytes.
         let first = if length <= 64 { length } else { 60 };
         let tag = ((first - 1) as u8) << 2;
-        if offset < FAR {
+        if offset < COPY2_OFFSET_LIMIT {
             self.block.extend([tag | 2, low, high]);
         } else {
             self.block.extend([tag | 3, low, high, third, fourth]);
         }
         if length > first {
-            self.repeat(length - first);
+            self.emit_repeat(length - first);
         }
     }
 
-    fn repeat(&mut self, length: usize) {
+    fn emit_repeat(&mut self, length: usize) {
         match length - 4 {
             short @ 0..=4 => self.block.extend([(short as u8) << 2 | 1, 0]),
             more @ 5..=0x103 => self.block.extend([5 << 2 | 1, 0, (more - 4) as u8]),

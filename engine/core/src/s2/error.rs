@@ -1,31 +1,31 @@
-//! Why what a peer sent is no S2.
+//! S2 decoding errors.
 
 use std::fmt;
 
-/// A violation by the peer; the connection must be closed.
+/// Invalid input from the peer. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum S2Error {
-    /// The first chunk is not an identifier, or an identifier is none of S2 or Snappy.
+    /// The stream identifier is missing, or is neither S2 nor Snappy.
     NotS2,
-    /// A chunk of a type that must be understood and is not.
+    /// An unknown, unskippable chunk type.
     ChunkUnknown(u8),
     /// A chunk too short for its checksum.
     ChunkTooShort,
-    /// A chunk that stands for more bytes than allowed, or is longer than such a one can be.
+    /// A chunk's encoded or decoded size exceeds the limit.
     ChunkTooLong,
-    /// A block that does not say what it stands for.
+    /// A block cannot be decoded.
     BlockCorrupt,
-    /// The checksum is that of something else.
+    /// The checksum does not match the decoded data.
     ChecksumMismatch,
 }
 
 impl fmt::Display for S2Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotS2 => "s2: no stream identifier where one was wanted",
+            Self::NotS2 => "s2: missing or invalid stream identifier",
             Self::ChunkUnknown(kind) => return write!(f, "s2: unsupported chunk type {kind:#04x}"),
             Self::ChunkTooShort => "s2: chunk too short for its checksum",
-            Self::ChunkTooLong => "s2: chunk of more than 4 MiB",
+            Self::ChunkTooLong => "s2: chunk exceeds 4 MiB",
             Self::BlockCorrupt => "s2: corrupt block",
             Self::ChecksumMismatch => "s2: checksum mismatch",
         })

@@ -1,58 +1,58 @@
-//! Finds where bytes came before.
+//! Match finders for the S2 encoder.
 
-/// Fewer bytes are no match.
+/// Minimum match length.
 pub(super) const MATCH_MIN: usize = 4;
-const QUICK_BITS: std::ops::RangeInclusive<u32> = 8..=14;
+const FAST_BITS: std::ops::RangeInclusive<u32> = 8..=14;
 const CHAIN_BITS: std::ops::RangeInclusive<u32> = 8..=16;
-const NOWHERE: u32 = u32::MAX;
+const NO_POSITION: u32 = u32::MAX;
 
-/// Memory for the tables.
+/// Reusable storage for the hash tables.
 #[derive(Debug, Default)]
 pub(super) struct Tables {
-    quick: Vec<u32>,
+    fast: Vec<u32>,
     heads: Vec<u32>,
-    earlier: Vec<u32>,
+    prev: Vec<u32>,
 }
 
-/// Where a word was last, forgotten when another word takes its place.
-pub(super) struct Quick<'a> {
-    places: &'a mut [u32],
+/// Maps the hash of a 4-byte word to its latest position. Collisions overwrite.
+pub(super) struct FastTable<'a> {
+    slots: &'a mut [u32],
     bits: u32,
 }
 
 impl Tables {
-    /// A table for a block of this size: clearing a large one costs more than a small block is worth.
-    pub(super) fn quick(&mut self, size: usize) -> Quick<'_> {
-        let bits = bits_for(size, QUICK_BITS);
-        if self.quick.len() < 1 << bits {
-            self.quick.resize(1 << bits, 0);
+    /// Returns a cleared table scaled to the block size, so that small blocks do not pay for clearing a large one.
+    pub(super) fn fast_table(&mut self, size: usize) -> FastTable<'_> {
+        let bits = bits_for(size, FAST_BITS);
+        if self.fast.len() < 1 << bits {
+            self.fast.resize(1 << bits, 0);
         }
-        let places = self.quick.get_mut(..1 << bits).unwrap_or_default();
-        places.fill(0);
-        Quick { places, bits }
+        let slots = self.fast.get_mut(..1 << bits).unwrap_or_default();
+        slots.fill(0);
+        FastTable { slots, bits }
     }
 }
 
-impl Quick<'_> {
-    /// Puts the position of a word in its place and returns the one that was there: 0 for none.
-    pub(super) fn exchange(&mut self, word: u32, at: usize) -> usize {
-        match self.places.get_mut(hash(word, self.bits)) {
-            Some(place) => std::mem::replace(place, at as u32) as usize,
+impl FastTable<'_> {
+    /// Stores the position of `word` and returns the slot's previous position, or 0 if there was none.
+    pub(super) fn replace(&mut self, word: u32, at: usize) -> usize {
+        match self.slots.get_mut(hash(word, self.bits)) {
+            Some(slot) => std::mem::replace(slot, at as u32) as usize,
             None => 0,
         }
     }
 }
 
-/// How far to search.
+/// Search limits.
 #[derive(Clone, Copy)]
-pub(super) struct Depth {
-    /// Candidates that are looked at.
-    pub looks: usize,
-    /// A match of this length is taken as it is.
-    pub enough: usize,
+pub(super) struct SearchDepth {
+    /// Maximum number of candidates per position.
+    pub max_candidates: usize,
+    /// Stop searching at a match of this length.
+    pub nice_length: usize,
 }
 
-/// A repetition: what it covers, and what that saves against literals, in bytes.
+/// A match, with the bytes that it saves over literals in `gain`.
 #[derive(Clone, Copy)]
 pub(super) struct Match {
     pub offset: usize,
@@ -60,83 +60,84 @@ pub(super) struct Match {
     pub gain: usize,
 }
 
-/// All places of each word, latest first.
-pub(super) struct Matches<'a> {
+/// Hash chains of word positions, newest first.
+pub(super) struct HashChains<'a> {
     plain: &'a [u8],
     heads: &'a mut [u32],
-    earlier: &'a mut [u32],
+    prev: &'a mut [u32],
     bits: u32,
-    depth: Depth,
+    depth: SearchDepth,
     /// Positions before this are in the table.
-    entered: usize,
+    inserted: usize,
 }
 
-impl<'a> Matches<'a> {
-    pub(super) fn new(tables: &'a mut Tables, plain: &'a [u8], depth: Depth) -> Self {
+impl<'a> HashChains<'a> {
+    pub(super) fn new(tables: &'a mut Tables, plain: &'a [u8], depth: SearchDepth) -> Self {
         let bits = bits_for(plain.len(), CHAIN_BITS);
         tables.heads.clear();
-        tables.heads.resize(1 << bits, NOWHERE);
-        if tables.earlier.len() < plain.len() {
-            tables.earlier.resize(plain.len(), NOWHERE);
+        tables.heads.resize(1 << bits, NO_POSITION);
+        if tables.prev.len() < plain.len() {
+            tables.prev.resize(plain.len(), NO_POSITION);
         }
-        Self { plain, heads: &mut tables.heads, earlier: &mut tables.earlier, bits, depth, entered: 0 }
+        Self { plain, heads: &mut tables.heads, prev: &mut tables.prev, bits, depth, inserted: 0 }
     }
 
-    /// The match at a position that saves most; `last` is the offset of the last copy, which costs least.
+    /// Returns the match at `at` that saves the most bytes. `last` is the previous offset, which is the cheapest to
+    /// encode.
     pub(super) fn best(&mut self, at: usize, last: usize) -> Option<Match> {
-        self.enter_until(at);
+        self.insert_until(at);
         let plain = self.plain;
         let mut best: Option<Match> = None;
         if last != 0 && last <= at {
-            best = matched(plain, at - last, at, 2);
+            best = try_match(plain, at - last, at, 2);
         }
-        let here = word(plain, at);
-        let mut candidate = self.heads.get(hash(here, self.bits)).copied().unwrap_or(NOWHERE);
-        for _ in 0..self.depth.looks {
+        let current = load_u32(plain, at);
+        let mut candidate = self.heads.get(hash(current, self.bits)).copied().unwrap_or(NO_POSITION);
+        for _ in 0..self.depth.max_candidates {
             let from = candidate as usize;
-            if candidate == NOWHERE || from >= at {
+            if candidate == NO_POSITION || from >= at {
                 break;
             }
-            let cost = if at - from < super::compress::FAR { 3 } else { 5 };
-            // A longer match repeats the byte behind the shorter one, too.
-            let reach = best.map_or(0, |found| found.length);
-            if plain.get(from + reach) == plain.get(at + reach) {
-                if let Some(found) = matched(plain, from, at, cost) {
+            let cost = if at - from < super::compress::COPY2_OFFSET_LIMIT { 3 } else { 5 };
+            // A longer match must also match the byte just past the current best.
+            let best_length = best.map_or(0, |found| found.length);
+            if plain.get(from + best_length) == plain.get(at + best_length) {
+                if let Some(found) = try_match(plain, from, at, cost) {
                     if best.is_none_or(|known| found.gain > known.gain) {
                         best = Some(found);
                     }
-                    if found.length >= self.depth.enough {
+                    if found.length >= self.depth.nice_length {
                         break;
                     }
                 }
             }
-            candidate = self.earlier.get(from).copied().unwrap_or(NOWHERE);
+            candidate = self.prev.get(from).copied().unwrap_or(NO_POSITION);
         }
         best
     }
 
-    fn enter_until(&mut self, at: usize) {
-        while self.entered < at {
-            let place = hash(word(self.plain, self.entered), self.bits);
-            if let (Some(head), Some(earlier)) = (self.heads.get_mut(place), self.earlier.get_mut(self.entered)) {
-                *earlier = std::mem::replace(head, self.entered as u32);
+    fn insert_until(&mut self, at: usize) {
+        while self.inserted < at {
+            let slot = hash(load_u32(self.plain, self.inserted), self.bits);
+            if let (Some(head), Some(prev)) = (self.heads.get_mut(slot), self.prev.get_mut(self.inserted)) {
+                *prev = std::mem::replace(head, self.inserted as u32);
             }
-            self.entered += 1;
+            self.inserted += 1;
         }
     }
 }
 
-fn matched(plain: &[u8], from: usize, at: usize, cost: usize) -> Option<Match> {
-    let length = common(plain, from, at);
+fn try_match(plain: &[u8], from: usize, at: usize, cost: usize) -> Option<Match> {
+    let length = match_length(plain, from, at);
     (length >= MATCH_MIN && length > cost).then(|| Match { offset: at - from, length, gain: length - cost })
 }
 
-/// How many bytes from `at` on repeat those from `from` on.
-pub(super) fn common(plain: &[u8], from: usize, at: usize) -> usize {
+/// Returns the length of the common prefix at positions `from` and `at`.
+pub(super) fn match_length(plain: &[u8], from: usize, at: usize) -> usize {
     let mut length = 0;
-    while let (Some(ours), Some(theirs)) = (eight(plain, at + length), eight(plain, from + length)) {
-        if ours != theirs {
-            return length + ((ours ^ theirs).trailing_zeros() / 8) as usize;
+    while let (Some(current), Some(previous)) = (load_u64(plain, at + length), load_u64(plain, from + length)) {
+        if current != previous {
+            return length + ((current ^ previous).trailing_zeros() / 8) as usize;
         }
         length += 8;
     }
@@ -146,12 +147,12 @@ pub(super) fn common(plain: &[u8], from: usize, at: usize) -> usize {
     length
 }
 
-fn eight(plain: &[u8], at: usize) -> Option<u64> {
+fn load_u64(plain: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*plain.get(at..)?.first_chunk()?))
 }
 
-/// Four bytes as a number; 0 at the end, where there are fewer.
-pub(super) fn word(plain: &[u8], at: usize) -> u32 {
+/// Loads a little-endian u32, or returns 0 if fewer than four bytes remain.
+pub(super) fn load_u32(plain: &[u8], at: usize) -> u32 {
     match plain.get(at..at + 4) {
         Some(&[a, b, c, d]) => u32::from_le_bytes([a, b, c, d]),
         _ => 0,

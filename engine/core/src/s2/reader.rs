@@ -1,61 +1,61 @@
-//! Streams, read: one after another, cut anywhere.
+//! Incremental decoder for concatenated S2 streams.
 
 use super::block::decode_block;
 use super::error::S2Error;
 use super::{
-    masked, CHECKSUM_BYTES, CHUNK_PLAIN_BYTES_MAX, COMPRESSED, HEADER_BYTES, IDENTIFIER_TYPE, MAGIC, SKIPPABLE_FROM,
+    mask_crc, CHECKSUM_BYTES, CHUNK_PLAIN_BYTES_MAX, COMPRESSED, HEADER_BYTES, IDENTIFIER_TYPE, MAGIC, SKIPPABLE_FROM,
     UNCOMPRESSED,
 };
 
-/// A block is at most so much longer than what it stands for; who compresses worse should not compress.
-const BLOCK_EXCESS: usize = 64;
+/// Bytes by which a compressed block may exceed the maximum decoded size.
+const BLOCK_OVERHEAD_MAX: usize = 64;
 
-/// The reading side of one connection.
+/// The decoder state of one connection.
 #[derive(Debug, Default)]
 pub struct Reader {
-    /// Input from the last chunk boundary on that was not decoded.
-    waiting: Vec<u8>,
-    /// Bytes of a padding chunk that are still to come.
+    /// Undecoded input, starting at a chunk boundary.
+    buffered: Vec<u8>,
+    /// Bytes of a padding chunk left to skip.
     skip: usize,
     identified: bool,
-    /// There are whole chunks in `waiting`: the last call had its fill.
+    /// The last call reached its output limit with complete chunks still buffered.
     more: bool,
 }
 
 impl Reader {
-    /// Takes input and appends what it stands for to `plain`, until that has grown to `enough` bytes.
+    /// Decodes `input` into `plain` until that holds at least `soft_limit` bytes.
     ///
-    /// `Ok(true)` means that input is left: call again, with nothing or with more, once `plain` has been used. One call
-    /// appends at most [`CHUNK_PLAIN_BYTES_MAX`] bytes more than `enough`. After an error the reader is of no use.
-    pub fn read(&mut self, input: &[u8], enough: usize, plain: &mut Vec<u8>) -> Result<bool, S2Error> {
-        if self.waiting.is_empty() {
-            let used = self.read_chunks(input, enough, plain)?;
-            self.waiting.extend_from_slice(input.get(used..).unwrap_or(&[]));
+    /// `Ok(true)` means that complete chunks remain: drain `plain` and call again, with or without new input. The
+    /// output exceeds `soft_limit` by at most [`CHUNK_PLAIN_BYTES_MAX`]. The reader must not be used after an error.
+    pub fn read(&mut self, input: &[u8], soft_limit: usize, plain: &mut Vec<u8>) -> Result<bool, S2Error> {
+        if self.buffered.is_empty() {
+            let used = self.read_chunks(input, soft_limit, plain)?;
+            self.buffered.extend_from_slice(input.get(used..).unwrap_or(&[]));
         } else {
-            let mut waiting = std::mem::take(&mut self.waiting);
-            waiting.extend_from_slice(input);
-            let used = self.read_chunks(&waiting, enough, plain)?;
+            let mut buffered = std::mem::take(&mut self.buffered);
+            buffered.extend_from_slice(input);
+            let used = self.read_chunks(&buffered, soft_limit, plain)?;
             if used == 0 {
-                self.waiting = waiting;
+                self.buffered = buffered;
             } else {
-                self.waiting.extend_from_slice(waiting.get(used..).unwrap_or(&[]));
+                self.buffered.extend_from_slice(buffered.get(used..).unwrap_or(&[]));
             }
         }
         Ok(self.more)
     }
 
-    /// Whether a call without input would find something.
+    /// Returns true if `read` can make progress without new input.
     pub fn has_more(&self) -> bool {
         self.more
     }
 
-    /// Bytes that the reader holds on the heap.
+    /// Returns the reader's heap usage.
     pub fn buffered_bytes(&self) -> usize {
-        self.waiting.capacity()
+        self.buffered.capacity()
     }
 
-    /// Decodes whole chunks; returns how much of the input is used up.
-    fn read_chunks(&mut self, input: &[u8], enough: usize, plain: &mut Vec<u8>) -> Result<usize, S2Error> {
+    /// Decodes complete chunks and returns the number of bytes consumed.
+    fn read_chunks(&mut self, input: &[u8], soft_limit: usize, plain: &mut Vec<u8>) -> Result<usize, S2Error> {
         let mut at = 0;
         self.more = false;
         loop {
@@ -63,7 +63,7 @@ impl Reader {
             self.skip -= skipped;
             at += skipped;
             let rest = input.get(at..).unwrap_or(&[]);
-            let Some((kind, length)) = header(rest)? else { return Ok(at) };
+            let Some((kind, length)) = parse_header(rest)? else { return Ok(at) };
             if !self.identified && kind != IDENTIFIER_TYPE {
                 return Err(S2Error::NotS2);
             }
@@ -73,7 +73,7 @@ impl Reader {
                 continue;
             }
             let Some(body) = rest.get(HEADER_BYTES..HEADER_BYTES + length) else { return Ok(at) };
-            if kind != IDENTIFIER_TYPE && plain.len() >= enough {
+            if kind != IDENTIFIER_TYPE && plain.len() >= soft_limit {
                 self.more = true;
                 return Ok(at);
             }
@@ -96,7 +96,7 @@ impl Reader {
         } else {
             plain.extend_from_slice(data);
         }
-        if masked(crc32c::crc32c(plain.get(start..).unwrap_or(&[]))) != u32::from_le_bytes(*checksum) {
+        if mask_crc(crc32c::crc32c(plain.get(start..).unwrap_or(&[]))) != u32::from_le_bytes(*checksum) {
             plain.truncate(start);
             return Err(S2Error::ChecksumMismatch);
         }
@@ -104,14 +104,14 @@ impl Reader {
     }
 }
 
-/// Type and length of the chunk that `input` begins with, once its header is there. What could never be one is refused
-/// before it is waited for.
-fn header(input: &[u8]) -> Result<Option<(u8, usize)>, S2Error> {
+/// Parses a chunk's type and length, or returns `None` if the header is incomplete. Rejects invalid headers without
+/// waiting for the body.
+fn parse_header(input: &[u8]) -> Result<Option<(u8, usize)>, S2Error> {
     let Some(&[kind, low, middle, high]) = input.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let length = u32::from_le_bytes([low, middle, high, 0]) as usize;
     let bound = CHECKSUM_BYTES + CHUNK_PLAIN_BYTES_MAX;
     match kind {
-        COMPRESSED if length > bound + BLOCK_EXCESS => Err(S2Error::ChunkTooLong),
+        COMPRESSED if length > bound + BLOCK_OVERHEAD_MAX => Err(S2Error::ChunkTooLong),
         UNCOMPRESSED if length > bound => Err(S2Error::ChunkTooLong),
         COMPRESSED | UNCOMPRESSED if length < CHECKSUM_BYTES => Err(S2Error::ChunkTooShort),
         IDENTIFIER_TYPE if MAGIC.iter().all(|magic| magic.len() != length) => Err(S2Error::NotS2),

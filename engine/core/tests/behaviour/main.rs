@@ -1,15 +1,16 @@
-//! The core from outside. One program has all of it: to link one for each file takes longer than to run them.
+//! Integration tests of the core's public API. They share one binary because linking one per file takes longer than
+//! running them.
 
-mod audience;
+mod explain;
 mod gateways;
-mod groups_left;
-mod leafs;
-mod pressure;
+mod interest_query;
+mod leafnodes;
+mod publish_batch;
+mod queue_rerouting;
+mod role_link;
 mod route_pool;
 mod route_reload;
 mod routes;
-mod runs;
 mod s2;
-mod streams;
-mod why;
-mod ws;
+mod slow_consumers;
+mod websocket;

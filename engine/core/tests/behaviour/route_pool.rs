@@ -1,6 +1,6 @@
-//! Several connections to one server: over which of them it hears of an account, and what a reload of accounts changes.
+//! Route pooling: the assignment of accounts to routes, and account reloads.
 
-use natsfleet_core::conn::{Admission, Carried, Kind, Wishes};
+use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions, RouteAccounts};
 use natsfleet_core::engine::{Engine, Settings};
 
 const SHARED: u32 = 0;
@@ -16,33 +16,41 @@ impl Server {
     fn new() -> Self {
         let mut engine = Engine::new(Settings { routes: true, ..Settings::default() }, 7);
         engine.install_account(LATER, None);
-        engine.name_account(SHARED, b"S", false, Some(1));
-        engine.name_account(PINNED, b"P", false, None);
+        engine.register_account(SHARED, b"S", false, Some(1));
+        engine.register_account(PINNED, b"P", false, None);
         Self { engine, cid: 0 }
     }
 
-    fn open(&mut self, kind: Kind, account: u32, carried: Carried) -> u32 {
+    fn open(&mut self, kind: ConnKind, account: u32, route_accounts: RouteAccounts) -> u32 {
         self.cid += 1;
-        let wishes = Wishes { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
-        let admission =
-            Admission { cid: self.cid, account, wishes, kind, carried, payload_max: 100, ..Admission::default() };
+        let options =
+            ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
+        let admission = Admission {
+            cid: self.cid,
+            account,
+            options,
+            kind,
+            route_accounts,
+            payload_max: 100,
+            ..Admission::default()
+        };
         self.engine.open(Admission { subs_max: 3, ..admission }, 1)
     }
 
     fn client(&mut self, account: u32) -> u32 {
-        self.open(Kind::Client, account, Carried::All)
+        self.open(ConnKind::Client, account, RouteAccounts::All)
     }
 
-    fn route(&mut self, carried: Carried) -> u32 {
-        self.open(Kind::Route, PINNED, carried)
+    fn route(&mut self, route_accounts: RouteAccounts) -> u32 {
+        self.open(ConnKind::Route, PINNED, route_accounts)
     }
 
-    fn say(&mut self, slot: u32, input: &str) {
+    fn send(&mut self, slot: u32, input: &str) {
         self.engine.feed(slot, input.as_bytes(), 0, 2);
     }
 
-    /// What was sent to a connection since the last time, by the line.
-    fn told(&mut self, slot: u32) -> Vec<String> {
+    /// Drains a connection's output as lines.
+    fn take_lines(&mut self, slot: u32) -> Vec<String> {
         let mut output = Vec::new();
         if let Some(conn) = self.engine.conn(slot) {
             conn.out().chunks(&[], |chunk| {
@@ -50,7 +58,7 @@ impl Server {
                 true
             });
         }
-        self.engine.wrote(slot, output.len());
+        self.engine.record_written(slot, output.len());
         self.engine.flushed(slot, &[], 2);
         let text = String::from_utf8(output).unwrap();
         text.split_terminator("\r\n").map(String::from).collect()
@@ -58,98 +66,103 @@ impl Server {
 }
 
 #[test]
-fn a_server_hears_of_an_account_over_one_connection() {
+fn account_interest_uses_one_route() {
     let mut server = Server::new();
-    let [first, second] = [Carried::Slot(0), Carried::Slot(1)].map(|carried| server.route(carried));
-    let [own, single] = [Carried::Own, Carried::All].map(|carried| server.route(carried));
+    let [first, second] =
+        [RouteAccounts::Pooled(0), RouteAccounts::Pooled(1)].map(|route_accounts| server.route(route_accounts));
+    let [pinned, single] =
+        [RouteAccounts::Pinned, RouteAccounts::All].map(|route_accounts| server.route(route_accounts));
     for account in [SHARED, PINNED] {
         let client = server.client(account);
-        server.say(client, "SUB a 1\r\nSUB a q 2\r\nUNSUB 1\r\n");
+        server.send(client, "SUB a 1\r\nSUB a q 2\r\nUNSUB 1\r\n");
     }
-    assert!(server.told(first).is_empty());
-    assert_eq!(server.told(second), ["RS+ S a", "RS+ S a q 1", "RS- S a"]);
-    assert_eq!(server.told(own), ["RS+ a", "RS+ a q 1", "RS- a"]);
-    assert_eq!(server.told(single).len(), 6);
-    let late = server.route(Carried::Own);
-    assert_eq!(server.told(late), ["RS+ a q 1"]);
+    assert!(server.take_lines(first).is_empty());
+    assert_eq!(server.take_lines(second), ["RS+ S a", "RS+ S a q 1", "RS- S a"]);
+    assert_eq!(server.take_lines(pinned), ["RS+ a", "RS+ a q 1", "RS- a"]);
+    assert_eq!(server.take_lines(single).len(), 6);
+    let late = server.route(RouteAccounts::Pinned);
+    assert_eq!(server.take_lines(late), ["RS+ a q 1"]);
 }
 
 #[test]
-fn a_message_goes_where_the_interest_came_from() {
+fn message_uses_route_that_sent_interest() {
     let mut server = Server::new();
-    let [other, own] = [Carried::Slot(0), Carried::Own].map(|carried| server.route(carried));
-    server.say(other, "RS+ S a\r\n");
-    server.say(own, "RS+ a\r\nRS+ b q 2\r\n");
+    let [other, pinned] =
+        [RouteAccounts::Pooled(0), RouteAccounts::Pinned].map(|route_accounts| server.route(route_accounts));
+    server.send(other, "RS+ S a\r\n");
+    server.send(pinned, "RS+ a\r\nRS+ b q 2\r\n");
     for (account, subject) in [(SHARED, "a"), (PINNED, "a"), (PINNED, "b")] {
         let client = server.client(account);
-        server.say(client, &format!("PUB {subject} r 1\r\nx\r\n"));
+        server.send(client, &format!("PUB {subject} r 1\r\nx\r\n"));
     }
-    assert_eq!(server.told(other), ["RMSG S a r 1", "x"]);
-    assert_eq!(server.told(own), ["RMSG a r 1", "x", "RMSG b + r q 1", "x"]);
-    server.engine.lost(own, natsfleet_core::errors::CloseReason::ClientClosed, "");
+    assert_eq!(server.take_lines(other), ["RMSG S a r 1", "x"]);
+    assert_eq!(server.take_lines(pinned), ["RMSG a r 1", "x", "RMSG b + r q 1", "x"]);
+    server.engine.connection_lost(pinned, natsfleet_core::errors::CloseReason::ClientClosed, "");
     let client = server.client(SHARED);
-    server.say(client, "PUB a 1\r\ny\r\n");
-    assert_eq!(server.told(other), ["RMSG S a 1", "y"]);
+    server.send(client, "PUB a 1\r\ny\r\n");
+    assert_eq!(server.take_lines(other), ["RMSG S a 1", "y"]);
 }
 
 #[test]
-fn interest_in_an_account_that_is_not_known_waits_for_it() {
+fn interest_in_unknown_account_is_deferred() {
     let mut server = Server::new();
-    let peer = server.route(Carried::Slot(2));
+    let peer = server.route(RouteAccounts::Pooled(2));
     let client = server.client(LATER);
-    server.say(peer, "RS+ L a\r\nRS+ L b q 2\r\nRS+ L c\r\nRS- L c\r\n");
-    let speak = "PUB a 1\r\nx\r\nPUB b 1\r\nx\r\nPUB c 1\r\nx\r\nSUB d 1\r\n";
-    server.say(client, speak);
-    assert!(server.told(peer).is_empty());
-    server.engine.name_account(LATER, b"L", false, Some(2));
-    assert_eq!(server.told(peer), ["RS+ L d"]);
-    server.say(client, speak);
-    assert_eq!(server.told(peer), ["RMSG L a 1", "x", "RMSG L b | q 1", "x"]);
+    server.send(peer, "RS+ L a\r\nRS+ L b q 2\r\nRS+ L c\r\nRS- L c\r\n");
+    let input = "PUB a 1\r\nx\r\nPUB b 1\r\nx\r\nPUB c 1\r\nx\r\nSUB d 1\r\n";
+    server.send(client, input);
+    assert!(server.take_lines(peer).is_empty());
+    server.engine.register_account(LATER, b"L", false, Some(2));
+    assert_eq!(server.take_lines(peer), ["RS+ L d"]);
+    server.send(client, input);
+    assert_eq!(server.take_lines(peer), ["RMSG L a 1", "x", "RMSG L b | q 1", "x"]);
 }
 
 #[test]
-fn what_waits_is_bounded_like_what_counts() {
+fn deferred_interest_counts_towards_max_subs() {
     let mut server = Server::new();
-    let peer = server.route(Carried::Slot(1));
-    server.say(peer, "RS+ S a\r\nRS+ L a\r\nRS+ L b\r\nRS+ L b\r\n");
-    assert!(server.told(peer).is_empty());
-    server.say(peer, "RS+ L c\r\n");
-    assert_eq!(server.told(peer), ["-ERR 'maximum subscriptions exceeded'"]);
+    let peer = server.route(RouteAccounts::Pooled(1));
+    server.send(peer, "RS+ S a\r\nRS+ L a\r\nRS+ L b\r\nRS+ L b\r\n");
+    assert!(server.take_lines(peer).is_empty());
+    server.send(peer, "RS+ L c\r\n");
+    assert_eq!(server.take_lines(peer), ["-ERR 'maximum subscriptions exceeded'"]);
 }
 
 #[test]
-fn what_is_told_over_another_connection_from_now_on_is_forgotten_here() {
+fn remote_interest_is_removed_per_account_and_route() {
     let mut server = Server::new();
-    let [pooled, single] = [Carried::Slot(1), Carried::All].map(|carried| server.route(carried));
+    let [pooled, single] =
+        [RouteAccounts::Pooled(1), RouteAccounts::All].map(|route_accounts| server.route(route_accounts));
     for peer in [pooled, single] {
-        server.say(peer, "RS+ S a\r\nRS+ P a\r\nRS+ L a\r\n");
+        server.send(peer, "RS+ S a\r\nRS+ P a\r\nRS+ L a\r\n");
     }
     for account in [&b"S"[..], b"L"] {
-        server.engine.forget_interest(1, account);
+        server.engine.remove_remote_interest(1, account);
     }
-    server.engine.name_account(LATER, b"L", false, Some(2));
+    server.engine.register_account(LATER, b"L", false, Some(2));
     for account in [SHARED, PINNED, LATER] {
         let client = server.client(account);
-        server.say(client, "PUB a 1\r\nx\r\n");
+        server.send(client, "PUB a 1\r\nx\r\n");
     }
-    assert_eq!(server.told(pooled), ["RMSG P a 1", "x"]);
-    assert_eq!(server.told(single).len(), 6);
+    assert_eq!(server.take_lines(pooled), ["RMSG P a 1", "x"]);
+    assert_eq!(server.take_lines(single).len(), 6);
 }
 
 #[test]
-fn an_account_that_gets_a_connection_of_its_own_leaves_the_pool() {
+fn pinning_account_withdraws_it_from_pool() {
     let mut server = Server::new();
-    let [pooled, single] = [Carried::Slot(1), Carried::All].map(|carried| server.route(carried));
+    let [pooled, single] =
+        [RouteAccounts::Pooled(1), RouteAccounts::All].map(|route_accounts| server.route(route_accounts));
     let client = server.client(SHARED);
-    server.say(client, "SUB a 1\r\nSUB a q 2\r\n");
+    server.send(client, "SUB a 1\r\nSUB a q 2\r\n");
     for peer in [pooled, single] {
-        server.told(peer);
+        server.take_lines(peer);
     }
-    server.engine.name_account(SHARED, b"S", false, None);
-    let mut left = server.told(pooled);
+    server.engine.register_account(SHARED, b"S", false, None);
+    let mut left = server.take_lines(pooled);
     left.sort();
     assert_eq!(left, ["RS- S a", "RS- S a q"]);
-    assert!(server.told(single).is_empty());
-    server.engine.name_account(SHARED, b"S", false, Some(1));
-    assert_eq!(server.told(pooled).len(), 2);
+    assert!(server.take_lines(single).is_empty());
+    server.engine.register_account(SHARED, b"S", false, Some(1));
+    assert_eq!(server.take_lines(pooled).len(), 2);
 }

@@ -1,13 +1,13 @@
-//! What a reload changes for a server that is connected: rights, and how it is watched (reference: wire protocol 2.13, 2.14).
+//! Reloading the permissions and timeouts of an established route.
 
 use std::sync::Arc;
 
-use natsfleet_core::conn::{Admission, Kind, Wishes};
+use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions};
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::errors::CloseReason;
 use natsfleet_core::event::Event;
-use natsfleet_core::permit::{Permit, PermitSpec};
-use natsfleet_core::watch::Watch;
+use natsfleet_core::permissions::{Permissions, PermissionsSpec};
+use natsfleet_core::timeouts::TimeoutOverrides;
 
 const SECOND: u64 = 1_000_000_000;
 const CLIENT: u64 = 1;
@@ -23,19 +23,20 @@ impl Server {
     fn new() -> Self {
         let mut engine = Engine::new(Settings { routes: true, ping_max: 1, ..Settings::default() }, 7);
         engine.install_account(0, None);
-        engine.name_account(0, b"X", false, Some(0));
-        let wishes = Wishes { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
-        let open = |cid, kind| Admission { cid, kind, wishes, ping_interval_ns: 30 * SECOND, ..Admission::default() };
-        let client = engine.open(open(CLIENT, Kind::Client), 1);
-        let peer = engine.open(open(PEER, Kind::Route), 1);
+        engine.register_account(0, b"X", false, Some(0));
+        let options =
+            ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
+        let open = |cid, kind| Admission { cid, kind, options, ping_interval_ns: 30 * SECOND, ..Admission::default() };
+        let client = engine.open(open(CLIENT, ConnKind::Client), 1);
+        let peer = engine.open(open(PEER, ConnKind::Route), 1);
         Self { engine, client, peer }
     }
 
-    fn say(&mut self, slot: u32, input: &str) {
+    fn send(&mut self, slot: u32, input: &str) {
         self.engine.feed(slot, input.as_bytes(), 0, 2);
     }
 
-    fn told(&mut self) -> Vec<String> {
+    fn take_lines(&mut self) -> Vec<String> {
         let mut output = Vec::new();
         if let Some(conn) = self.engine.conn(self.peer) {
             conn.out().chunks(&[], |chunk| {
@@ -43,59 +44,60 @@ impl Server {
                 true
             });
         }
-        self.engine.wrote(self.peer, output.len());
+        self.engine.record_written(self.peer, output.len());
         self.engine.flushed(self.peer, &[], 2);
         String::from_utf8(output).unwrap().split_terminator("\r\n").map(String::from).collect()
     }
 }
 
-fn rights(import: Option<&[&str]>, export: Option<&[&str]>) -> Option<Arc<Permit>> {
+fn route_permissions(import: Option<&[&str]>, export: Option<&[&str]>) -> Option<Arc<Permissions>> {
     let list = |entries: Option<&[&str]>| {
         entries.map(|entries| entries.iter().map(|entry| entry.as_bytes().to_vec()).collect())
     };
-    let spec = PermitSpec { publish_allow: list(import), subscribe_allow: list(export), ..PermitSpec::default() };
-    Some(Arc::new(Permit::compile(&spec).unwrap()))
+    let spec =
+        PermissionsSpec { publish_allow: list(import), subscribe_allow: list(export), ..PermissionsSpec::default() };
+    Some(Arc::new(Permissions::compile(&spec).unwrap()))
 }
 
 #[test]
-fn the_difference_of_what_may_be_imported_is_told() {
+fn import_change_sends_interest_difference() {
     let mut server = Server::new();
-    server.say(server.client, "SUB a.1 1\r\nSUB b.1 2\r\nSUB c.1 q 3\r\n");
-    assert_eq!(server.told(), ["RS+ X a.1", "RS+ X b.1", "RS+ X c.1 q 1"]);
-    server.engine.agree_anew(PEER, rights(Some(&["b.>", "c.>"]), None));
-    assert_eq!(server.told(), ["RS- X a.1"]);
-    server.engine.agree_anew(PEER, rights(Some(&["a.>", "b.>"]), None));
-    assert_eq!(server.told(), ["RS+ X a.1", "RS- X c.1 q"]);
-    server.engine.agree_anew(PEER, None);
-    assert_eq!(server.told(), ["RS+ X c.1 q 1"]);
-    server.engine.tell_again(PEER);
-    assert_eq!(server.told(), ["RS+ X a.1", "RS+ X b.1", "RS+ X c.1 q 1"]);
+    server.send(server.client, "SUB a.1 1\r\nSUB b.1 2\r\nSUB c.1 q 3\r\n");
+    assert_eq!(server.take_lines(), ["RS+ X a.1", "RS+ X b.1", "RS+ X c.1 q 1"]);
+    server.engine.set_route_permissions(PEER, route_permissions(Some(&["b.>", "c.>"]), None));
+    assert_eq!(server.take_lines(), ["RS- X a.1"]);
+    server.engine.set_route_permissions(PEER, route_permissions(Some(&["a.>", "b.>"]), None));
+    assert_eq!(server.take_lines(), ["RS+ X a.1", "RS- X c.1 q"]);
+    server.engine.set_route_permissions(PEER, None);
+    assert_eq!(server.take_lines(), ["RS+ X c.1 q 1"]);
+    server.engine.resend_route_interest(PEER);
+    assert_eq!(server.take_lines(), ["RS+ X a.1", "RS+ X b.1", "RS+ X c.1 q 1"]);
 }
 
 #[test]
-fn what_may_not_be_exported_any_more_is_forgotten_also_where_it_was_found_before() {
+fn export_change_drops_interest_and_cached_matches() {
     let mut server = Server::new();
-    server.say(server.peer, "RS+ X a.>\r\nRS+ X b.1 q 1\r\n");
+    server.send(server.peer, "RS+ X a.>\r\nRS+ X b.1 q 1\r\n");
     let publish = "PUB a.1 1\r\na\r\nPUB b.1 1\r\nb\r\n";
-    server.say(server.client, publish);
-    assert_eq!(server.told(), ["RMSG X a.1 1", "a", "RMSG X b.1 | q 1", "b"]);
-    server.engine.agree_anew(PEER, rights(None, Some(&["a.>"])));
-    server.say(server.client, publish);
-    assert_eq!(server.told(), ["RMSG X a.1 1", "a"]);
-    let spec = PermitSpec { subscribe_deny: vec![b"a.1".to_vec()], ..PermitSpec::default() };
-    server.engine.agree_anew(PEER, Permit::compile(&spec).ok().map(Arc::new));
-    server.say(server.client, publish);
-    assert!(server.told().is_empty());
-    server.engine.agree_anew(PEER, None);
-    server.say(server.client, publish);
-    assert_eq!(server.told(), ["RMSG X a.1 1", "a"], "the group is for the peer to ask for again");
+    server.send(server.client, publish);
+    assert_eq!(server.take_lines(), ["RMSG X a.1 1", "a", "RMSG X b.1 | q 1", "b"]);
+    server.engine.set_route_permissions(PEER, route_permissions(None, Some(&["a.>"])));
+    server.send(server.client, publish);
+    assert_eq!(server.take_lines(), ["RMSG X a.1 1", "a"]);
+    let spec = PermissionsSpec { subscribe_deny: vec![b"a.1".to_vec()], ..PermissionsSpec::default() };
+    server.engine.set_route_permissions(PEER, Permissions::compile(&spec).ok().map(Arc::new));
+    server.send(server.client, publish);
+    assert!(server.take_lines().is_empty());
+    server.engine.set_route_permissions(PEER, None);
+    server.send(server.client, publish);
+    assert_eq!(server.take_lines(), ["RMSG X a.1 1", "a"], "queue interest stays removed until the peer resends it");
 }
 
 #[test]
-fn a_connection_that_is_watched_otherwise_is_so_from_now_on() {
+fn timeout_overrides_apply_immediately() {
     let mut server = Server::new();
-    let watch = Watch { ping_max: Some(2), ..Watch::default() };
-    server.engine.set_watch(PEER, SECOND / 10, watch, 2);
+    let timeouts = TimeoutOverrides { ping_max: Some(2), ..TimeoutOverrides::default() };
+    server.engine.set_timeouts(PEER, SECOND / 10, timeouts, 2);
     for tenth in 1..=3 {
         server.engine.tick(2 + tenth * SECOND / 10);
     }
@@ -105,6 +107,6 @@ fn a_connection_that_is_watched_otherwise_is_so_from_now_on() {
             _ => None,
         })
         .collect();
-    assert_eq!(closed, [(PEER, CloseReason::StaleConnection)], "and nobody else");
-    assert_eq!(server.told(), ["PING", "PING", "-ERR 'Stale Connection'"]);
+    assert_eq!(closed, [(PEER, CloseReason::StaleConnection)], "only the route must be closed");
+    assert_eq!(server.take_lines(), ["PING", "PING", "-ERR 'Stale Connection'"]);
 }

@@ -1,4 +1,4 @@
-//! What the stream thread tells the control plane.
+//! Events from the stream worker to the control plane.
 
 use std::collections::VecDeque;
 use std::io;
@@ -6,125 +6,125 @@ use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
 
-use natsfleet_streams::groups::Role;
-use natsfleet_streams::stream::Refusal;
+use natsfleet_streams::raft::Role;
+use natsfleet_streams::stream::ApiError;
 
 use crate::forwarder::lock;
-use crate::poll::Wake;
+use crate::poll::Waker;
 
-/// What the stream thread tells the control plane, in order.
+/// An event for the control plane. Events are delivered in order.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
-    /// An entry of the control plane was committed.
-    Meta {
-        /// Its place among them.
+    /// A meta group entry was committed.
+    MetaCommitted {
+        /// Log index.
         index: u64,
-        /// As it was proposed.
+        /// The entry as proposed.
         data: Vec<u8>,
     },
-    /// This node was too far behind for entries: here is the whole state of the control plane.
-    MetaState {
-        /// The last entry that it includes.
+    /// A snapshot of the meta state, received because this node was too far behind to catch up from the log.
+    MetaSnapshot {
+        /// Index of the last included entry.
         index: u64,
-        /// As another node stored it.
+        /// The state as serialized by the sender.
         state: Vec<u8>,
     },
-    /// This node has another place in a group, or the group another leader.
+    /// This node's role in a group, or the group's leader, changed.
     Role {
-        /// Which group; 0 is the control plane's.
+        /// Group ID; 0 is the meta group.
         group: u32,
-        /// What this node is. A leader has applied or told everything that was committed before.
+        /// This node's role. A leader has already applied or reported all earlier committed entries.
         role: Role,
-        /// The number of the node that leads, 0 for none.
+        /// The leader's node ID, or 0 if there is none.
         leader: u32,
-        /// The number of that leader's time.
+        /// The Raft term.
         term: u64,
     },
-    /// A change of members is through.
-    Members {
-        /// Of this group.
+    /// A membership change completed.
+    MembershipChanged {
+        /// Group ID.
         group: u32,
-        /// The order that asked for it.
-        order: u64,
-        /// The numbers of the nodes that have the group now.
+        /// ID of the requested change.
+        change_id: u64,
+        /// Node IDs of the new members.
         nodes: Vec<u32>,
     },
-    /// The answer to an order or a question.
-    Answer {
-        /// The number that it was asked with.
-        ticket: u64,
-        /// JSON, or why not.
-        result: Result<String, Refusal>,
+    /// The response to a command or query.
+    Response {
+        /// ID of the request.
+        request_id: u64,
+        /// The JSON result, or an error.
+        result: Result<String, ApiError>,
     },
-    /// Messages in the form of a backup.
-    Piece {
-        /// The number that it was asked with.
-        ticket: u64,
-        /// Where to go on, 0 at the end.
+    /// Messages in backup format.
+    BackupChunk {
+        /// ID of the request.
+        request_id: u64,
+        /// The sequence to continue from, or 0 at the end.
         next: u64,
-        /// Whole entries.
+        /// Complete archive entries.
         data: Vec<u8>,
     },
-    /// Something happened in a stream.
-    Note {
-        /// Its group.
+    /// A notification from a stream.
+    Notification {
+        /// The stream's group ID.
         group: u32,
-        /// What, as JSON.
+        /// JSON body.
         text: String,
     },
-    /// Something happened to this node's replica of a group.
+    /// A health or recovery incident in this node's replica of a group.
     Incident {
-        /// Which group.
+        /// Group ID.
         group: u32,
-        /// What, as JSON.
+        /// JSON body.
         text: String,
     },
-    /// Something is not as it should be; for the log.
-    Found(String),
-    /// Why the log cannot be written, so that nothing is accepted; nothing when it can be written again.
-    Failed(String),
+    /// A warning for the server log.
+    StorageWarning(String),
+    /// The reason why the WAL is not writable and publishes are rejected. Empty once it is writable again.
+    StorageFailure(String),
 }
 
-/// Events on their way to the control plane.
-pub(super) struct Outbox {
+/// Events waiting for the control plane.
+pub(super) struct EventQueue {
     events: Mutex<VecDeque<Event>>,
-    has_news: AtomicBool,
-    wake: Wake,
+    has_new_events: AtomicBool,
+    wake: Waker,
 }
 
-impl Outbox {
+impl EventQueue {
     pub(super) fn new() -> io::Result<Self> {
-        Ok(Self { events: Mutex::default(), has_news: AtomicBool::new(false), wake: Wake::new()? })
+        Ok(Self { events: Mutex::default(), has_new_events: AtomicBool::new(false), wake: Waker::new()? })
     }
 
-    pub(super) fn put(&self, events: impl IntoIterator<Item = Event>) {
+    pub(super) fn push(&self, events: impl IntoIterator<Item = Event>) {
         let mut events = events.into_iter().peekable();
         if events.peek().is_some() {
             lock(&self.events).extend(events);
-            self.has_news.store(true, Ordering::Release);
+            self.has_new_events.store(true, Ordering::Release);
         }
     }
 
-    /// Has the control plane look, if there is something new.
+    /// Wakes the control plane if there are new events.
     pub(super) fn wake(&self) {
-        if self.has_news.swap(false, Ordering::AcqRel) {
-            self.wake.raise();
+        if self.has_new_events.swap(false, Ordering::AcqRel) {
+            self.wake.wake();
         }
     }
 
-    /// Becomes readable when there are events.
+    /// Returns a descriptor that is readable while events are pending.
     pub(super) fn fd(&self) -> RawFd {
         self.wake.fd()
     }
 
     /// Takes up to `max` events.
     pub(super) fn take(&self, max: usize) -> Vec<Event> {
-        self.wake.lower();
+        self.wake.reset();
         let mut events = lock(&self.events);
         let count = events.len().min(max);
         let taken = events.drain(..count).collect();
         if !events.is_empty() {
-            self.wake.raise();
+            self.wake.wake();
         }
         taken
     }

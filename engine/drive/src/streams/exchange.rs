@@ -1,36 +1,36 @@
-//! What the forwarding thread and the stream thread pass to each other, whole buffers at a time.
+//! Buffer queues between the forwarding thread and the stream worker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
 
-use natsfleet_core::intake::{runs, Room, PACKETS_ROOM, PUBLISH, WHAT_BITS};
+use natsfleet_core::stream_input::{runs, Capacity, KIND_BITS, PACKET_RESERVE_BYTES, PUBLISH};
 
 use crate::forwarder::lock;
 
-/// Bytes of messages that may wait for the WAL unless something else is configured. Publishers are throttled long before;
-/// the rest is room for what is already on its way then.
+/// Default limit on message bytes waiting for the WAL. Publishers are throttled much earlier; the remainder is headroom
+/// for data in flight.
 const PUBLISHES_BYTES_MAX: usize = 256 << 20;
-/// With more than this waiting for the stream thread, the streams that it is for are throttled.
+/// Backlog above which the streams that contribute to it are throttled.
 const THROTTLE_BYTES: usize = 8 << 20;
-/// A stream that adds less than this to the backlog is spared, unless the backlog has grown to a quarter of its limit.
+/// A stream that adds less than this to the backlog is not throttled until the backlog reaches a quarter of its limit.
 const MINOR_BYTES: usize = 64 << 10;
-/// Bytes that wait for the forwarding thread: beyond that packets to other nodes are lost.
+/// Outgoing backlog above which Raft packets are dropped.
 const OUTGOING_BYTES_MAX: usize = 64 << 20;
-/// Empty buffers that are kept for later, and how large they may be.
+/// Maximum count and size of pooled buffers.
 const SPARES_MAX: usize = 4;
 const SPARE_BYTES_MAX: usize = 8 << 20;
 
-type Command = Box<dyn FnOnce(&mut super::keeper::Keeper) + Send>;
+type Command = Box<dyn FnOnce(&mut super::worker::StreamWorker) + Send>;
 
-/// What has come for the stream thread.
+/// Pending input for the stream worker.
 #[derive(Default)]
 pub(crate) struct Inbox {
     pub(crate) intake: Vec<Vec<u8>>,
-    /// How many of the messages are to be stored.
+    /// Number of publishes among the messages.
     publishes: usize,
-    /// Bytes that came for each stream after the backlog had passed the threshold.
+    /// Bytes received per stream after the backlog passed the throttle threshold.
     excess: BTreeMap<u32, usize>,
     pub(crate) commands: Vec<Command>,
     pub(crate) stop: bool,
@@ -47,19 +47,19 @@ impl Inbox {
     }
 }
 
-/// See the module documentation.
+/// The queues and flow control state shared by both threads.
 pub(crate) struct Exchange {
-    /// What may wait for the stream thread: before that is reached publishers are refused.
-    waiting_max: Room,
+    /// Limit on the incoming backlog. Publishes are rejected before it is reached.
+    pending_max: Capacity,
     inbox: Mutex<Inbox>,
     arrived: Condvar,
-    waiting_bytes: AtomicUsize,
-    waiting_publishes: AtomicUsize,
-    /// Streams with entries that wait for room in their Raft group, and the bytes of all those entries.
+    pending_bytes: AtomicUsize,
+    pending_publishes: AtomicUsize,
+    /// Streams with entries waiting for capacity in their Raft group, and the total size of those entries.
     queued: Mutex<BTreeSet<u32>>,
     queued_bytes: AtomicUsize,
     outgoing: Mutex<Vec<Vec<u8>>>,
-    /// How much the forwarding thread has to take; 0 when it has taken everything.
+    /// Bytes queued since the forwarding thread last drained `outgoing`.
     outgoing_bytes: AtomicUsize,
     congested: AtomicBool,
     spares: Mutex<Vec<Vec<u8>>>,
@@ -72,15 +72,15 @@ impl Default for Exchange {
 }
 
 impl Exchange {
-    /// With the bytes and the number of messages that may wait for being stored.
+    /// Creates an exchange with optional limits on the size and number of pending publishes.
     pub(crate) fn new(bytes: Option<usize>, publishes: Option<usize>) -> Self {
-        let bytes = bytes.unwrap_or(PUBLISHES_BYTES_MAX).saturating_add(PACKETS_ROOM);
+        let bytes = bytes.unwrap_or(PUBLISHES_BYTES_MAX).saturating_add(PACKET_RESERVE_BYTES);
         Self {
-            waiting_max: Room { bytes, publishes: publishes.unwrap_or(usize::MAX) },
+            pending_max: Capacity { bytes, publishes: publishes.unwrap_or(usize::MAX) },
             inbox: Mutex::default(),
             arrived: Condvar::new(),
-            waiting_bytes: AtomicUsize::new(0),
-            waiting_publishes: AtomicUsize::new(0),
+            pending_bytes: AtomicUsize::new(0),
+            pending_publishes: AtomicUsize::new(0),
             queued: Mutex::default(),
             queued_bytes: AtomicUsize::new(0),
             outgoing: Mutex::default(),
@@ -92,22 +92,22 @@ impl Exchange {
 
     fn put(&self, add: impl FnOnce(&mut Inbox)) {
         let mut inbox = lock(&self.inbox);
-        let slept = inbox.is_empty();
+        let was_empty = inbox.is_empty();
         add(&mut inbox);
         drop(inbox);
-        if slept {
+        if was_empty {
             self.arrived.notify_one();
         }
     }
 
-    /// The forwarding thread hands messages in, so many of which are to be stored.
-    pub(crate) fn hand_in(&self, messages: Vec<u8>, publishes: usize) {
-        self.waiting_bytes.fetch_add(messages.len(), Ordering::AcqRel);
-        self.waiting_publishes.fetch_add(publishes, Ordering::AcqRel);
+    /// Queues messages for the stream worker, of which `publishes` are publishes.
+    pub(crate) fn push_incoming(&self, messages: Vec<u8>, publishes: usize) {
+        self.pending_bytes.fetch_add(messages.len(), Ordering::AcqRel);
+        self.pending_publishes.fetch_add(publishes, Ordering::AcqRel);
         self.put(|inbox| {
             if self.is_behind() {
-                for (tag, run) in runs(&messages).filter(|(tag, _)| tag & ((1 << WHAT_BITS) - 1) == PUBLISH) {
-                    *inbox.excess.entry(tag >> WHAT_BITS).or_default() += run.len();
+                for (tag, run) in runs(&messages).filter(|(tag, _)| tag & ((1 << KIND_BITS) - 1) == PUBLISH) {
+                    *inbox.excess.entry(tag >> KIND_BITS).or_default() += run.len();
                 }
             }
             inbox.intake.push(messages);
@@ -116,12 +116,12 @@ impl Exchange {
     }
 
     fn is_behind(&self) -> bool {
-        self.waiting_bytes.load(Ordering::Acquire) > THROTTLE_BYTES || self.is_far_behind()
+        self.pending_bytes.load(Ordering::Acquire) > THROTTLE_BYTES || self.is_far_behind()
     }
 
     fn is_far_behind(&self) -> bool {
-        self.waiting_bytes.load(Ordering::Acquire) > (self.waiting_max.bytes - PACKETS_ROOM) / 4
-            || self.waiting_publishes.load(Ordering::Acquire) > self.waiting_max.publishes / 4
+        self.pending_bytes.load(Ordering::Acquire) > (self.pending_max.bytes - PACKET_RESERVE_BYTES) / 4
+            || self.pending_publishes.load(Ordering::Acquire) > self.pending_max.publishes / 4
     }
 
     /// The streams whose publishers must be throttled, because the disk or their followers are behind.
@@ -131,31 +131,32 @@ impl Exchange {
             groups.clone_from(&lock(&self.queued));
         }
         if self.is_behind() {
-            let spared = if self.is_far_behind() { 0 } else { MINOR_BYTES };
-            groups
-                .extend(lock(&self.inbox).excess.iter().filter(|(_, bytes)| **bytes > spared).map(|(group, _)| group));
+            let exempt_bytes = if self.is_far_behind() { 0 } else { MINOR_BYTES };
+            groups.extend(
+                lock(&self.inbox).excess.iter().filter(|(_, bytes)| **bytes > exempt_bytes).map(|(group, _)| group),
+            );
         }
         groups
     }
 
-    /// The stream thread reports what waits for room in Raft groups. Returns true if that has changed.
+    /// Records the entries waiting for capacity in Raft groups. Returns true if their size changed.
     pub(crate) fn set_queued(&self, groups: &BTreeSet<u32>, bytes: usize) -> bool {
         lock(&self.queued).clone_from(groups);
         self.queued_bytes.swap(bytes, Ordering::AcqRel) != bytes
     }
 
-    /// How much more may be handed in.
-    pub(crate) fn room(&self) -> Room {
-        Room {
+    /// Returns the remaining capacity for incoming messages.
+    pub(crate) fn capacity(&self) -> Capacity {
+        Capacity {
             bytes: self
-                .waiting_max
+                .pending_max
                 .bytes
-                .saturating_sub(self.waiting_bytes.load(Ordering::Acquire) + self.queued_bytes.load(Ordering::Acquire)),
-            publishes: self.waiting_max.publishes.saturating_sub(self.waiting_publishes.load(Ordering::Acquire)),
+                .saturating_sub(self.pending_bytes.load(Ordering::Acquire) + self.queued_bytes.load(Ordering::Acquire)),
+            publishes: self.pending_max.publishes.saturating_sub(self.pending_publishes.load(Ordering::Acquire)),
         }
     }
 
-    pub(crate) fn tell(&self, command: Command) {
+    pub(crate) fn submit(&self, command: Command) {
         self.put(|inbox| inbox.commands.push(command));
     }
 
@@ -163,7 +164,7 @@ impl Exchange {
         self.put(|inbox| inbox.stop = true);
     }
 
-    /// The stream thread takes everything that has come; it waits for something at most so long.
+    /// Takes all pending input, waiting up to `timeout` if there is none.
     pub(crate) fn take(&self, timeout: Option<Duration>) -> Inbox {
         let mut inbox = lock(&self.inbox);
         if inbox.is_empty() && timeout != Some(Duration::ZERO) {
@@ -177,24 +178,24 @@ impl Exchange {
         }
         let taken = std::mem::take(&mut *inbox);
         let bytes = taken.intake.iter().map(Vec::len).sum();
-        self.waiting_bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.waiting_publishes.fetch_sub(taken.publishes, Ordering::AcqRel);
+        self.pending_bytes.fetch_sub(bytes, Ordering::AcqRel);
+        self.pending_publishes.fetch_sub(taken.publishes, Ordering::AcqRel);
         taken
     }
 
-    /// The stream thread hands messages out; true when the forwarding thread has to be woken for them.
-    pub(crate) fn hand_out(&self, messages: Vec<u8>) -> bool {
+    /// Queues messages for the forwarding thread. Returns true if it must be woken.
+    pub(crate) fn push_outgoing(&self, messages: Vec<u8>) -> bool {
         let bytes = messages.len();
         lock(&self.outgoing).push(messages);
         self.outgoing_bytes.fetch_add(bytes, Ordering::AcqRel) == 0
     }
 
-    /// Whether there is room for packets to other nodes: what is lost they ask for again.
-    pub(crate) fn takes_packets(&self) -> bool {
+    /// Returns true if there is capacity for Raft packets. Dropped packets are retransmitted.
+    pub(crate) fn accepts_packets(&self) -> bool {
         self.outgoing_bytes.load(Ordering::Acquire) < OUTGOING_BYTES_MAX
     }
 
-    /// The forwarding thread takes them.
+    /// Takes the messages queued for the forwarding thread.
     pub(crate) fn take_outgoing(&self) -> Vec<Vec<u8>> {
         if self.outgoing_bytes.swap(0, Ordering::AcqRel) == 0 {
             return Vec::new();
@@ -202,10 +203,10 @@ impl Exchange {
         std::mem::take(&mut *lock(&self.outgoing))
     }
 
-    /// Nothing more should be delivered for now, or it may go on.
+    /// Pauses or resumes delivery to consumers.
     pub(crate) fn set_congested(&self, congested: bool) {
         if self.congested.swap(congested, Ordering::AcqRel) && !congested {
-            self.tell(Box::new(super::keeper::Keeper::deliver_all));
+            self.submit(Box::new(super::worker::StreamWorker::deliver_all));
         }
     }
 
@@ -213,12 +214,12 @@ impl Exchange {
         self.congested.load(Ordering::Acquire)
     }
 
-    /// An empty buffer, if there is one with room.
-    pub(crate) fn spare(&self) -> Vec<u8> {
+    /// Returns an empty buffer, from the pool if possible.
+    pub(crate) fn take_buffer(&self) -> Vec<u8> {
         lock(&self.spares).pop().unwrap_or_default()
     }
 
-    pub(crate) fn give_back(&self, mut buffer: Vec<u8>) {
+    pub(crate) fn recycle(&self, mut buffer: Vec<u8>) {
         let mut spares = lock(&self.spares);
         if buffer.capacity() > 0 && buffer.capacity() <= SPARE_BYTES_MAX && spares.len() < SPARES_MAX {
             buffer.clear();

@@ -8,7 +8,7 @@ use serde_json::{json, Value};
 const BOUNDS_S: [f64; 14] =
     [0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0];
 
-/// Cumulative buckets, as Prometheus has them.
+/// A Prometheus-style histogram with cumulative buckets.
 #[derive(Debug, Default)]
 pub(super) struct Histogram {
     buckets: [u64; BOUNDS_S.len()],

@@ -1,31 +1,31 @@
-//! The control plane's handle on the stream thread.
+//! The control plane's handle to the stream worker.
 
-mod allowances;
 mod block_files;
 mod checkpoints;
-mod comparing;
+mod commands;
+mod commit;
+mod directories;
+mod disk_space;
 pub mod encryption;
 mod events;
 mod exchange;
-mod folders;
-mod hosted;
-mod keeper;
+mod file_cache;
+mod forwarding;
 mod latency;
-pub mod log_files;
+mod leader_transfer;
+mod lifecycle;
 mod meta;
 pub mod offline;
-mod open_files;
 mod operations;
-mod orders;
-mod port;
+mod quotas;
 mod reserve;
-mod space;
+mod scrub;
+mod snapshot_transfer;
 mod stamp;
-mod states;
 #[cfg(test)]
 mod tests;
-mod transfers;
-mod turns;
+pub mod wal_files;
+mod worker;
 
 use std::io;
 use std::os::fd::RawFd;
@@ -34,84 +34,84 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-pub use allowances::Allowance;
 pub use events::Event;
-pub use hosted::Home;
+pub use lifecycle::Placement;
 pub use natsfleet_streams::backup;
-pub use natsfleet_streams::groups::{PeerId, Role};
-pub use natsfleet_streams::stream::{Refusal, Setup};
+pub use natsfleet_streams::raft::{PeerId, Role};
+pub use natsfleet_streams::stream::{ApiError, StreamSetup};
+pub use quotas::StorageLimits;
 
 use crate::forwarder::Forwarder;
 
 use encryption::Keys;
-use events::Outbox;
+use events::EventQueue;
 pub(crate) use exchange::Exchange;
-use keeper::Keeper;
+use worker::StreamWorker;
 
-/// What a stream thread has to know of its node.
+/// Configuration of a stream worker.
 #[derive(Debug, Clone)]
-pub struct Node {
-    /// Where the log and the files of streams are.
+pub struct NodeConfig {
+    /// The store directory, which holds the WAL and the stream files.
     pub directory: PathBuf,
-    /// What was acknowledged may be in memory only for so long; zero for never.
+    /// How long acknowledged data may go without an fsync. Zero means fsync before every ack.
     pub sync_interval: Duration,
-    /// Its number among the nodes that share groups with it; not 0.
+    /// Node ID. Must be non-zero and unique in the cluster.
     pub number: u32,
-    /// The account in which nodes send each other packets.
+    /// The account that carries Raft packets.
     pub system_account: u32,
-    /// The subject of Raft packets, without the receiver's node number at its end.
+    /// Subject prefix of Raft packets. The receiver's node ID is appended.
     pub raft_prefix: String,
-    /// Bytes of messages that may wait for being stored, and how many: who publishes more is refused.
-    pub waiting_max: (Option<usize>, Option<usize>),
-    /// For everything that it writes.
+    /// Limits on the size and number of messages waiting to be stored. Further publishes are rejected.
+    pub pending_max: (Option<usize>, Option<usize>),
+    /// Keys for encryption at rest.
     pub keys: Keys,
 }
 
-/// The streams that this process keeps.
+/// A handle to the streams of this process.
 pub struct Streams {
     exchange: Arc<Exchange>,
-    outbox: Arc<Outbox>,
-    me: PeerId,
-    knows_meta: bool,
+    outbox: Arc<EventQueue>,
+    peer_id: PeerId,
+    has_meta_group: bool,
     groups: Vec<u32>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Streams {
-    /// Opens the log and starts the thread, beside this forwarding thread.
-    pub fn start(forwarder: &Forwarder, node: &Node) -> io::Result<Self> {
-        let exchange = Arc::new(Exchange::new(node.waiting_max.0, node.waiting_max.1));
-        let outbox = Arc::new(Outbox::new()?);
-        let mut keeper = Keeper::open(Arc::clone(&exchange), forwarder.shared(), Arc::clone(&outbox), node)?;
-        let (me, knows_meta) = (keeper.me(), keeper.knows_meta());
-        let groups = keeper.groups_found()?.into_iter().collect();
+    /// Opens the WAL, starts the worker thread and attaches it to `forwarder`.
+    pub fn start(forwarder: &Forwarder, node: &NodeConfig) -> io::Result<Self> {
+        let exchange = Arc::new(Exchange::new(node.pending_max.0, node.pending_max.1));
+        let outbox = Arc::new(EventQueue::new()?);
+        let mut worker = StreamWorker::open(Arc::clone(&exchange), forwarder.shared(), Arc::clone(&outbox), node)?;
+        let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
+        let groups = worker.local_groups()?.into_iter().collect();
         let attached = Arc::clone(&exchange);
-        forwarder.tell(move |run| run.attach_streams(attached));
+        forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
         let thread = std::thread::Builder::new().name("nf-streams".into()).spawn(move || {
-            // A broken invariant must not go on answering.
-            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| keeper.run())).is_err() {
+            // Abort on panic rather than serve from inconsistent state.
+            if std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| worker.run())).is_err() {
                 std::process::abort();
             }
         })?;
-        Ok(Self { exchange, outbox, me, knows_meta, groups, thread: Some(thread) })
+        Ok(Self { exchange, outbox, peer_id, has_meta_group, groups, thread: Some(thread) })
     }
 
-    /// What this node is called in groups that are made. It changes when the log is lost.
-    pub fn me(&self) -> PeerId {
-        self.me
+    /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
+    pub fn peer_id(&self) -> PeerId {
+        self.peer_id
     }
 
-    /// Whether the log had the group of the control plane at the start.
-    pub fn knows_meta(&self) -> bool {
-        self.knows_meta
+    /// Returns true if the WAL contained the meta group at startup.
+    pub fn has_meta_group(&self) -> bool {
+        self.has_meta_group
     }
 
-    /// The groups of streams of which this node had something at the start.
+    /// Returns the stream groups that had local data at startup.
     pub fn groups(&self) -> &[u32] {
         &self.groups
     }
 
-    /// Becomes readable when there are events.
+    /// Returns a descriptor that is readable while events are pending.
     pub fn events_fd(&self) -> RawFd {
         self.outbox.fd()
     }
@@ -121,88 +121,89 @@ impl Streams {
         self.outbox.take(max)
     }
 
-    /// Opens a stream, or makes it; the answer has its consumers, and its role follows.
-    pub fn open_stream(&self, setup: Setup, config: String, home: Home, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.open_stream(setup, &config, &home, ticket)));
+    /// Opens or creates a stream. The response lists its consumers, and a role event follows.
+    pub fn open_stream(&self, setup: StreamSetup, config: String, placement: Placement, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.open_stream(setup, &config, &placement, request_id)));
     }
 
-    /// Removes a stream with everything that it has on this node.
-    pub fn remove_stream(&self, group: u32, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.remove_stream(group, ticket)));
+    /// Removes a stream and all its local data.
+    pub fn remove_stream(&self, group: u32, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.remove_stream(group, request_id)));
     }
 
-    /// Orders something of a stream that this node leads.
-    pub fn order(&self, group: u32, text: String, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.order(group, &text, ticket)));
+    /// Submits a JSON command to a stream that this node leads.
+    pub fn command(&self, group: u32, text: String, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.command(group, &text, request_id)));
     }
 
-    /// Asks a stream something.
-    pub fn view(&self, group: u32, question: String, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.view(group, &question, ticket)));
+    /// Submits a JSON query to a stream.
+    pub fn query(&self, group: u32, query: String, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.query(group, &query, request_id)));
     }
 
-    /// Asks for messages from one to another in the form of a backup, about so many bytes.
-    pub fn archive(&self, group: u32, range: (u64, u64), bytes: usize, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.archive(group, range, bytes, ticket)));
+    /// Requests about `bytes` of messages from a sequence range, in backup format.
+    pub fn archive(&self, group: u32, range: (u64, u64), bytes: usize, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.archive(group, range, bytes, request_id)));
     }
 
-    /// Puts messages of a backup into a stream.
-    pub fn restore(&self, group: u32, entries: Vec<u8>, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.restore(group, &entries, ticket)));
+    /// Restores messages from a backup into a stream.
+    pub fn restore(&self, group: u32, entries: Vec<u8>, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.restore(group, &entries, request_id)));
     }
 
-    /// Limits what the streams of an account take all together, or those of all accounts.
-    pub fn allow(&self, account: Option<u32>, allowance: Allowance) {
-        self.exchange.tell(Box::new(move |keeper| keeper.allow(account, allowance)));
+    /// Sets an account's storage limits, or the server's if `account` is `None`.
+    pub fn set_limits(&self, account: Option<u32>, limits: StorageLimits) {
+        self.exchange.submit(Box::new(move |worker| worker.set_limits(account, limits)));
     }
 
-    /// Has a group live on these nodes. `Event::Members` tells when it does; orders of a group are numbered from 1.
-    pub fn change_members(&self, group: u32, order: u64, nodes: Vec<u32>) {
-        self.exchange.tell(Box::new(move |keeper| keeper.change_members(group, order, nodes)));
+    /// Changes a group's members to `nodes`. `Event::MembershipChanged` reports completion. Change IDs start at 1 in
+    /// each group.
+    pub fn change_members(&self, group: u32, change_id: u64, nodes: Vec<u32>) {
+        self.exchange.submit(Box::new(move |worker| worker.change_members(group, change_id, nodes)));
     }
 
-    /// Has another node lead a group; 0 for the one that is most up to date.
-    pub fn transfer(&self, group: u32, node: u32) {
-        self.exchange.tell(Box::new(move |keeper| keeper.transfer(group, node)));
+    /// Transfers leadership to `node`, or to the most up-to-date follower if it is 0.
+    pub fn transfer_leadership(&self, group: u32, node: u32) {
+        self.exchange.submit(Box::new(move |worker| worker.transfer_leadership(group, node)));
     }
 
-    /// Carries out an operation about health or recovery, given as JSON.
-    pub fn operate(&self, text: String, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.operate(&text, ticket)));
+    /// Runs a health or recovery operation, given as JSON.
+    pub fn operate(&self, text: String, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.operate(&text, request_id)));
     }
 
-    /// Asks how a group looks from here.
-    pub fn group_view(&self, group: u32, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.group_view(group, ticket)));
+    /// Requests the local Raft status of a group.
+    pub fn group_status(&self, group: u32, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.group_status(group, request_id)));
     }
 
-    /// Asks whether this node still leads a group: a majority has to say so.
-    pub fn confirm(&self, group: u32, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.confirm(group, ticket)));
+    /// Confirms with a quorum that this node still leads the group (ReadIndex).
+    pub fn confirm_leadership(&self, group: u32, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.confirm_leadership(group, request_id)));
     }
 
-    /// Makes the group of the control plane, of this node alone.
+    /// Bootstraps the meta group with this node as its only voter.
     pub fn create_meta(&self) {
-        self.exchange.tell(Box::new(|keeper| keeper.create_meta()));
+        self.exchange.submit(Box::new(|worker| worker.create_meta()));
     }
 
-    /// Has this node be taken into the group of the control plane, which some of these nodes have.
+    /// Asks to join the meta group, which is hosted by some of `nodes`.
     pub fn join_meta(&self, nodes: Vec<u32>) {
-        self.exchange.tell(Box::new(move |keeper| keeper.join_meta(&nodes)));
+        self.exchange.submit(Box::new(move |worker| worker.join_meta(&nodes)));
     }
 
-    /// Puts an entry of the control plane into the log; it comes back as an event when it is committed. An answer comes only
-    /// where it may never be.
-    pub fn propose(&self, data: Vec<u8>, ticket: u64) {
-        self.exchange.tell(Box::new(move |keeper| keeper.propose_meta(data, ticket)));
+    /// Proposes a meta entry, which is reported as an event once committed. A response is sent only if the entry may
+    /// never commit.
+    pub fn propose(&self, data: Vec<u8>, request_id: u64) {
+        self.exchange.submit(Box::new(move |worker| worker.propose_meta(data, request_id)));
     }
 
-    /// The control plane has everything up to this entry on disk itself, as `state`.
-    pub fn stored(&self, index: u64, state: Vec<u8>) {
-        self.exchange.tell(Box::new(move |keeper| keeper.meta_stored(index, state)));
+    /// Reports that the control plane has persisted `state`, which covers entries up to `index`.
+    pub fn meta_stored(&self, index: u64, state: Vec<u8>) {
+        self.exchange.submit(Box::new(move |worker| worker.on_meta_stored(index, state)));
     }
 
-    /// Writes everything down and ends the thread.
+    /// Checkpoints all streams and stops the thread.
     pub fn stop(&mut self) {
         self.exchange.stop();
         if let Some(thread) = self.thread.take() {

@@ -5,47 +5,47 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use natsfleet_streams::entry;
-use natsfleet_streams::groups::{Groups, Notice, Settings};
-use natsfleet_streams::store::{Blocks, MemoryBlocks, Name, StorageFault};
-use natsfleet_streams::stream::{Effects, Setup, Stream, StreamConfig};
-use natsfleet_streams::wal::{FileFault, LogFiles};
+use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
+use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
+use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
+use natsfleet_streams::wal::{FileError, WalFiles};
 
 use super::block_files::BlockFiles;
-use super::encryption::{Content, Keys};
-use super::log_files::{segment_path, segments_in};
+use super::commit::describe_corruption;
+use super::encryption::{EncryptedFile, Keys};
 use super::meta::META;
-use super::turns::finding;
+use super::wal_files::{list_segments, segment_path};
 
 /// WAL segments; every change is discarded.
-struct ReadOnlyLog {
-    folder: PathBuf,
+struct ReadOnlyWal {
+    directory: PathBuf,
     keys: Keys,
 }
 
-impl LogFiles for ReadOnlyLog {
-    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileFault> {
-        let file = File::open(segment_path(&self.folder, segment));
-        let read = file.and_then(|file| Content::of(file, &self.keys)?.read(offset, into));
-        read.map_err(|error| FileFault::Broken(error.to_string()))
+impl WalFiles for ReadOnlyWal {
+    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
+        let file = File::open(segment_path(&self.directory, segment));
+        let read = file.and_then(|file| EncryptedFile::new(file, &self.keys)?.read(offset, into));
+        read.map_err(|error| FileError::Other(error.to_string()))
     }
 
-    fn list(&mut self) -> Result<Vec<u64>, FileFault> {
-        if self.folder.exists() {
-            segments_in(&self.folder)
+    fn list(&mut self) -> Result<Vec<u64>, FileError> {
+        if self.directory.exists() {
+            list_segments(&self.directory)
         } else {
             Ok(Vec::new())
         }
     }
 
-    fn create(&mut self, _: u64, _: u64) -> Result<(), FileFault> {
+    fn create(&mut self, _: u64, _: u64) -> Result<(), FileError> {
         Ok(())
     }
 
-    fn write(&mut self, _: u64, _: u64, _: &[u8]) -> Result<(), FileFault> {
+    fn write(&mut self, _: u64, _: u64, _: &[u8]) -> Result<(), FileError> {
         Ok(())
     }
 
-    fn sync(&mut self, _: u64) -> Result<(), FileFault> {
+    fn sync(&mut self, _: u64) -> Result<(), FileError> {
         Ok(())
     }
 
@@ -62,65 +62,68 @@ struct Overlay {
     new: MemoryBlocks,
 }
 
-impl Blocks for Overlay {
-    fn write(&mut self, name: Name, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+impl BlockStorage for Overlay {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         self.new.write(name, offset, bytes)
     }
 
-    fn read(&self, name: Name, offset: u64, into: &mut [u8]) -> Result<(), StorageFault> {
+    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
         self.new.read(name, offset, into).or_else(|_| self.disk.read(name, offset, into))
     }
 
-    fn erase(&mut self, _: Name, _: u64, _: usize) -> Result<(), StorageFault> {
+    fn erase(&mut self, _: FileName, _: u64, _: usize) -> Result<(), StorageError> {
         Ok(())
     }
 
-    fn sync(&mut self, _: Name) -> Result<(), StorageFault> {
+    fn sync(&mut self, _: FileName) -> Result<(), StorageError> {
         Ok(())
     }
 
-    fn replace(&mut self, name: Name, bytes: &[u8]) -> Result<(), StorageFault> {
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
         self.new.replace(name, bytes)
     }
 
-    fn remove(&mut self, name: Name) -> Result<(), StorageFault> {
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         self.new.remove(name)
     }
 
-    fn list(&self) -> Result<Vec<(Name, u64)>, StorageFault> {
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.disk.list()
     }
 }
 
 /// A store, with one stream open at a time.
 pub struct OfflineStore {
-    groups: Groups<ReadOnlyLog>,
+    raft: MultiRaft<ReadOnlyWal>,
     keys: Keys,
     stream: Option<Stream<Overlay>>,
     findings: Vec<String>,
 }
 
 impl OfflineStore {
-    /// Reads the WAL of the node with this number.
+    /// Reads the WAL of the node with ID `node`.
     pub fn open(directory: &Path, node: u32, keys: Keys) -> io::Result<Self> {
-        let log = ReadOnlyLog { folder: directory.join("log"), keys: keys.clone() };
-        let settings = Settings { fences: false, ..Settings::new(node, 1) };
-        let (mut groups, _) = Groups::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
-        let notices = groups.take_notices();
-        let findings =
-            notices.iter().filter(|notice| !matches!(notice, Notice::Cut { .. })).filter_map(finding).collect();
-        Ok(Self { groups, keys, stream: None, findings })
+        let log = ReadOnlyWal { directory: directory.join("log"), keys: keys.clone() };
+        let settings = RaftConfig { fence_on_corruption: false, ..RaftConfig::new(node, 1) };
+        let (mut raft, _) = MultiRaft::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
+        let notices = raft.take_notices();
+        let findings = notices
+            .iter()
+            .filter(|notice| !matches!(notice, Notice::TornWrite { .. }))
+            .filter_map(describe_corruption)
+            .collect();
+        Ok(Self { raft, keys, stream: None, findings })
     }
 
-    /// The damage that was found since the last call.
+    /// Returns the corruption found since the last call.
     pub fn take_findings(&mut self) -> Vec<String> {
         std::mem::take(&mut self.findings)
     }
 
-    /// The meta group's entries after an index, each with its own index.
+    /// Returns the meta entries that follow index `after`, as `(index, data)`.
     pub fn meta_entries(&mut self, after: u64) -> Vec<(u64, Vec<u8>)> {
         let mut entries = Vec::new();
-        if let Err(index) = self.groups.replay(META, after, |index, data| entries.push((index, data.to_vec()))) {
+        if let Err(index) = self.raft.replay(META, after, |index, data| entries.push((index, data.to_vec()))) {
             self.findings.push(format!("entry {index} of the meta group cannot be read"));
         }
         entries
@@ -131,14 +134,14 @@ impl OfflineStore {
         self.stream = None;
         let files = Overlay { disk: BlockFiles::read_only(directory, self.keys.clone()), new: MemoryBlocks::default() };
         let (mut stream, report) =
-            Stream::open(Setup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
-        self.findings.extend(report.findings);
+            Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
+        self.findings.extend(report.warnings);
         let mut is_known = true;
         let apply = |index, data: &[u8]| {
-            is_known &= entry::is_known(data);
+            is_known &= entry::is_supported(data);
             stream.apply(index, data, &mut Effects::default());
         };
-        if let Some(Err(index)) = group.map(|group| self.groups.replay(group, report.applied, apply)) {
+        if let Some(Err(index)) = group.map(|group| self.raft.replay(group, report.applied, apply)) {
             self.findings.push(format!("WAL entry {index} cannot be read; later messages are missing"));
         }
         self.stream = is_known.then_some(stream);
@@ -149,15 +152,15 @@ impl OfflineStore {
         self.stream.as_mut().ok_or_else(|| io::Error::other("no stream is open"))
     }
 
-    /// See `Stream::view`.
-    pub fn view(&mut self, question: &str) -> io::Result<String> {
-        self.stream()?.view(question, 0).map_err(|refusal| io::Error::other(refusal.description))
+    /// Runs a JSON query on the open stream.
+    pub fn query(&mut self, query: &str) -> io::Result<String> {
+        self.stream()?.query(query, 0).map_err(|error| io::Error::other(error.description))
     }
 
-    /// The sequence to go on from (0 at the end), and about `bytes` of messages in the form of a backup.
+    /// Returns the sequence to continue from (0 at the end) and about `bytes` of messages in backup format.
     pub fn archive(&mut self, from: u64, bytes: usize) -> io::Result<(u64, Vec<u8>)> {
         let mut data = Vec::new();
         let next = self.stream()?.archive(from, u64::MAX, bytes, &mut data);
-        Ok((next.map_err(|refusal| io::Error::other(refusal.description))?, data))
+        Ok((next.map_err(|error| io::Error::other(error.description))?, data))
     }
 }

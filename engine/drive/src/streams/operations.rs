@@ -1,13 +1,13 @@
-//! What the control plane asks about health and recovery, and what it is told of them.
+//! Health and recovery operations, and incident reports to the control plane.
 
 use natsfleet_streams::error_codes::ErrorCode;
-use natsfleet_streams::groups::Unhealthy;
-use natsfleet_streams::stream::Refusal;
+use natsfleet_streams::raft::Unhealthy;
+use natsfleet_streams::stream::ApiError;
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use super::keeper::Keeper;
 use super::meta::META;
+use super::worker::StreamWorker;
 use super::Event;
 
 /// The Python side is `services/shared/engine/operations.py`.
@@ -25,23 +25,26 @@ enum Operation {
     Status {},
 }
 
-impl Keeper {
-    /// Carries out an operation, given as JSON.
-    pub(super) fn operate(&mut self, text: &str, ticket: u64) {
+impl StreamWorker {
+    /// Runs an operation given as JSON.
+    pub(super) fn operate(&mut self, text: &str, request_id: u64) {
         let operation = serde_json::from_str(text).map_err(|error| error.to_string());
-        let result = operation.and_then(|operation| self.carry_out(operation));
-        self.answer(ticket, result.map(|answer| answer.to_string()).map_err(|why| Refusal::new(ErrorCode::StoreFailed, why)));
+        let result = operation.and_then(|operation| self.execute(operation));
+        self.respond(
+            request_id,
+            result.map(|response| response.to_string()).map_err(|cause| ApiError::new(ErrorCode::StoreFailed, cause)),
+        );
     }
 
-    fn carry_out(&mut self, operation: Operation) -> Result<Value, String> {
+    fn execute(&mut self, operation: Operation) -> Result<Value, String> {
         let now_ns = self.elapsed_ns();
         match operation {
-            Operation::Assign { group, nodes } => self.groups.assign(group, &nodes),
-            Operation::SetRemoved { nodes } => self.groups.set_removed(&nodes),
-            Operation::SetMetaId { meta_id } => self.groups.set_meta_id(meta_id),
-            Operation::Rescue { group, quorum, for_ns } => self.groups.rescue(group, quorum, now_ns + for_ns),
+            Operation::Assign { group, nodes } => self.raft.assign(group, &nodes),
+            Operation::SetRemoved { nodes } => self.raft.set_removed(&nodes),
+            Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),
+            Operation::Rescue { group, quorum, for_ns } => self.raft.rescue(group, quorum, now_ns + for_ns),
             Operation::Quarantine { group, reason } => self.retire(group, &reason)?,
-            Operation::LeaveMeta {} => self.groups.remove(META),
+            Operation::LeaveMeta {} => self.raft.remove(META),
             Operation::Counters {} => {
                 return Ok(self
                     .streams
@@ -55,31 +58,30 @@ impl Keeper {
         Ok(json!({}))
     }
 
-    /// All replicas and the disk.
+    /// Returns the status of all replicas and of the disk.
     fn status(&mut self) -> Value {
         let groups = self.streams.keys().copied().chain([META]);
         let groups: Value = groups.filter_map(|group| Some((group.to_string(), self.raft_status(group)?))).collect();
         let (total, free) = self.disk().map_or((0, 0), |disk| (disk.total, disk.free));
-        let wal = self.groups.files();
+        let wal = self.raft.files();
         let disk = json!({
             "total_bytes": total, "free_bytes": free, "wal_bytes": wal.bytes(), "fsync": wal.fsync_latency.to_json(),
         });
         json!({"groups": groups, "disk": disk})
     }
 
-    /// The replicas that are not healthy, each with the reason.
+    /// Returns the unhealthy replicas, each with a reason.
     fn inspect(&self, now_ns: u64) -> Value {
-        let unhealthy = self.groups.unhealthy(now_ns).map(|(group, why)| match why {
+        let unhealthy = self.raft.unhealthy(now_ns).map(|(group, cause)| match cause {
             Unhealthy::NoLeader => (group, "no_leader"),
             Unhealthy::NotVoter => (group, "not_voter"),
             Unhealthy::Behind => (group, "behind"),
         });
         let damaged = self.damaged.iter().map(|group| (*group, "damaged"));
-        unhealthy.chain(damaged).map(|(group, why)| (group.to_string(), why)).collect()
+        unhealthy.chain(damaged).map(|(group, cause)| (group.to_string(), cause)).collect()
     }
 
-    /// Tells the control plane of an incident in a group.
-    pub(super) fn report(&self, group: u32, incident: &Value) {
-        self.outbox.put([Event::Incident { group, text: incident.to_string() }]);
+    pub(super) fn report_incident(&self, group: u32, incident: &Value) {
+        self.outbox.push([Event::Incident { group, text: incident.to_string() }]);
     }
 }

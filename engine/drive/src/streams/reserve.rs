@@ -1,4 +1,4 @@
-//! Disk space that is held in a file and given up when the disk is full, so that start-up, acks and deletes can still write.
+//! A reserve file that is shrunk when the disk is full, so that startup, acks and deletes can still write.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -6,19 +6,19 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use super::log_files::allocate;
+use super::wal_files::allocate;
 
-/// Released on top of what is asked for: files are allocated in whole blocks, and directories grow.
+/// Extra space to release, because files are allocated in whole blocks and directories grow.
 const SLACK_BYTES: u64 = 32 << 10;
 
-/// The size of a file system, and what is free for this user.
+/// Total file system size and the space available to this user.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DiskSize {
     pub total: u64,
     pub free: u64,
 }
 
-/// The file `reserve` of a store.
+/// A store's `reserve` file.
 #[derive(Debug)]
 pub(super) struct Reserve {
     directory: File,
@@ -29,18 +29,18 @@ pub(super) struct Reserve {
 impl Reserve {
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
         let path = directory.join("reserve");
-        Ok(Self { directory: File::open(directory)?, bytes: path.metadata().map_or(0, |about| about.len()), path })
+        Ok(Self { directory: File::open(directory)?, bytes: path.metadata().map_or(0, |stat| stat.len()), path })
     }
 
-    /// None where the file system does not report its size.
+    /// Returns the file system's size, or `None` if it reports none.
     pub(super) fn disk(&self) -> Option<DiskSize> {
         // SAFETY: `statvfs` is plain numbers, for which zeros are valid.
-        let mut about: libc::statvfs = unsafe { std::mem::zeroed() };
+        let mut stat: libc::statvfs = unsafe { std::mem::zeroed() };
         // SAFETY: the descriptor is open, and the call writes one `statvfs`, which lives until it returns.
-        let is_known = unsafe { libc::fstatvfs(self.directory.as_raw_fd(), &mut about) } == 0 && about.f_blocks > 0;
+        let is_known = unsafe { libc::fstatvfs(self.directory.as_raw_fd(), &mut stat) } == 0 && stat.f_blocks > 0;
         is_known.then(|| DiskSize {
-            total: about.f_blocks.saturating_mul(about.f_frsize),
-            free: about.f_bavail.saturating_mul(about.f_frsize),
+            total: stat.f_blocks.saturating_mul(stat.f_frsize),
+            free: stat.f_bavail.saturating_mul(stat.f_frsize),
         })
     }
 
@@ -59,7 +59,7 @@ impl Reserve {
         }
     }
 
-    /// Shrinks until `bytes` are free on the disk, as far as it can.
+    /// Shrinks the reserve until `bytes` are free on disk or the reserve is empty.
     pub(super) fn release(&mut self, bytes: u64) {
         let missing = (bytes + SLACK_BYTES).saturating_sub(self.disk().map_or(0, |disk| disk.free));
         let left = self.bytes.saturating_sub(missing);

@@ -1,6 +1,6 @@
-//! Tells a store from a copy of it: the file `stamp` holds its own creation time, which copying does not preserve.
+//! Detects a copied store. The `stamp` file holds its own creation time, which copying does not preserve.
 //!
-//! Snapshots of a whole volume, and file systems without creation times, are not detected.
+//! This does not work for volume snapshots or on file systems without creation times.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ fn created_ns(file: &File) -> io::Result<u128> {
 }
 
 impl Stamp {
-    pub(super) fn of(directory: &Path) -> Self {
+    pub(super) fn new(directory: &Path) -> Self {
         Self(directory.join("stamp"))
     }
 
@@ -27,9 +27,9 @@ impl Stamp {
 
     /// Replaces the file, so that an older one is noticed even if it is copied over this one.
     pub(super) fn renew(&self) -> io::Result<()> {
-        let beside = self.0.with_extension("new");
-        let mut file = File::create(&beside)?;
+        let temp_path = self.0.with_extension("new");
+        let mut file = File::create(&temp_path)?;
         file.write_all(created_ns(&file)?.to_string().as_bytes())?;
-        fs::rename(beside, &self.0)
+        fs::rename(temp_path, &self.0)
     }
 }

@@ -1,21 +1,21 @@
-//! Many pieces of plaintext in as few records as they fit.
+//! Coalesces plaintext chunks into as few TLS records as possible.
 
 use super::error::TlsError;
 use super::session::{TlsSession, RECORD_PLAIN_BYTES_MAX};
 
-/// Encrypts `pieces` in order, behind `out`, in full records but for the last.
+/// Encrypts `chunks` in order and appends them to `out`. All records except the last are full.
 ///
-/// Small pieces are gathered in `staging` (emptied on return, its memory stays for the next batch); runs of whole
-/// records inside a large piece are encrypted from where they are.
+/// Small chunks are gathered in `staging`, which is left empty with its capacity retained. Whole records within a large
+/// chunk are encrypted without staging.
 pub fn encrypt_batch<'a>(
     session: &mut TlsSession,
-    pieces: impl IntoIterator<Item = &'a [u8]>,
+    chunks: impl IntoIterator<Item = &'a [u8]>,
     staging: &mut Vec<u8>,
     out: &mut Vec<u8>,
 ) -> Result<(), TlsError> {
     staging.clear();
-    for piece in pieces {
-        let mut rest = piece;
+    for chunk in chunks {
+        let mut rest = chunk;
         if !staging.is_empty() {
             let (fill, after) = rest.split_at(rest.len().min(RECORD_PLAIN_BYTES_MAX - staging.len()));
             staging.extend_from_slice(fill);

@@ -1,4 +1,4 @@
-//! Certificates and keys: read from files, and chosen for a client.
+//! Loading and selection of certificates and keys.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 
 use super::error::{PairError, TlsConfigError};
 
-/// Where Linux distributions and BSDs keep their roots, most common first.
+/// CA bundle paths on Linux and BSD, most common first.
 const SYSTEM_ROOTS: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -25,21 +25,21 @@ const SYSTEM_ROOTS: [&str; 6] = [
 ];
 const RSA_ENCRYPTION_OID: [u8; 9] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 
-/// Reads a chain and its key, and makes sure that they belong together.
+/// Loads a certificate chain and its key, and checks that they match.
 pub(crate) fn load_pair(provider: &CryptoProvider, cert: &Path, key: &Path) -> Result<CertifiedKey, PairError> {
     let chain = read_chain(&read_file(cert)?)?;
     let key = read_key(provider, &read_file(key)?)?;
     let pair = CertifiedKey::new(chain, key);
     match pair.keys_match() {
         Ok(()) | Err(Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(pair),
-        Err(Error::InvalidCertificate(CertificateError::BadEncoding)) => Err(PairError::CertificateUnparsed),
-        // The library parses no certificates of version 1, but serves them: look for the key itself.
-        Err(Error::InvalidCertificate(_)) if carries_key(&pair) => Ok(pair),
+        Err(Error::InvalidCertificate(CertificateError::BadEncoding)) => Err(PairError::InvalidCertificate),
+        // rustls can serve X.509 v1 certificates but cannot parse them, so search the DER for the public key.
+        Err(Error::InvalidCertificate(_)) if contains_public_key(&pair) => Ok(pair),
         Err(_) => Err(mismatch(&pair)),
     }
 }
 
-fn carries_key(pair: &CertifiedKey) -> bool {
+fn contains_public_key(pair: &CertifiedKey) -> bool {
     let (Some(leaf), Some(spki)) = (pair.cert.first(), pair.key.public_key()) else {
         return false;
     };
@@ -55,15 +55,15 @@ fn read_chain(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, PairError> {
     match chain {
         Ok(chain) if chain.is_empty() => Err(PairError::NoCertificatePem),
         Ok(chain) => Ok(chain),
-        Err(_) => Err(PairError::CertificateUnparsed),
+        Err(_) => Err(PairError::InvalidCertificate),
     }
 }
 
 fn read_key(provider: &CryptoProvider, pem: &[u8]) -> Result<Arc<dyn rustls::sign::SigningKey>, PairError> {
     match PrivateKeyDer::from_pem_slice(pem) {
-        Ok(key) => provider.key_provider.load_private_key(key).map_err(|_| PairError::KeyUnparsed),
+        Ok(key) => provider.key_provider.load_private_key(key).map_err(|_| PairError::InvalidKey),
         Err(rustls_pki_types::pem::Error::NoItemsFound) => Err(explain_missing_key(pem)),
-        Err(_) => Err(PairError::KeyUnparsed),
+        Err(_) => Err(PairError::InvalidKey),
     }
 }
 
@@ -72,7 +72,7 @@ fn explain_missing_key(pem: &[u8]) -> PairError {
     if text.contains("-----BEGIN CERTIFICATE-----") {
         PairError::CertificateAsKey
     } else if text.contains("-----BEGIN ") {
-        PairError::KeyUnparsed
+        PairError::InvalidKey
     } else {
         PairError::NoKeyPem
     }
@@ -89,7 +89,7 @@ fn mismatch(pair: &CertifiedKey) -> PairError {
     }
 }
 
-/// Reads the roots of a `ca_file`. Certificates that cannot be a root are passed over, but one must remain.
+/// Loads the roots in a `ca_file`. Unusable certificates are skipped, but at least one must remain.
 pub(crate) fn load_roots(path: &Path) -> Result<RootCertStore, TlsConfigError> {
     let pem = fs::read(path).map_err(|error| TlsConfigError::file(path, &error))?;
     let mut roots = RootCertStore::empty();
@@ -101,7 +101,7 @@ pub(crate) fn load_roots(path: &Path) -> Result<RootCertStore, TlsConfigError> {
     }
 }
 
-/// Reads the roots of this system: `SSL_CERT_FILE`, or the bundle of the distribution.
+/// Loads the system roots from `SSL_CERT_FILE` or the distribution's bundle.
 pub(crate) fn load_system_roots() -> Result<RootCertStore, TlsConfigError> {
     if let Some(path) = std::env::var_os("SSL_CERT_FILE") {
         return load_roots(Path::new(&path));
@@ -109,16 +109,16 @@ pub(crate) fn load_system_roots() -> Result<RootCertStore, TlsConfigError> {
     SYSTEM_ROOTS.iter().find_map(|path| load_roots(Path::new(path)).ok()).ok_or(TlsConfigError::NoSystemRoots)
 }
 
-/// Picks the first certificate that a client can use: its name, its signature schemes, its suites.
+/// Selects the first certificate that matches the client's SNI name, signature schemes and cipher suites.
 ///
-/// A client that asks for a name nobody has gets the first certificate it can use at all, and decides for itself.
+/// If no name matches, the client gets the first otherwise usable certificate.
 #[derive(Debug)]
-pub(crate) struct CertificateChooser {
+pub(crate) struct ServerCertResolver {
     pub(crate) certificates: Vec<Arc<CertifiedKey>>,
     pub(crate) suites: Vec<SupportedCipherSuite>,
 }
 
-impl CertificateChooser {
+impl ServerCertResolver {
     fn is_usable(&self, certified: &CertifiedKey, hello: &ClientHello<'_>) -> bool {
         let algorithm = certified.key.algorithm();
         let suite_fits = |suite: &SupportedCipherSuite| {
@@ -128,7 +128,7 @@ impl CertificateChooser {
     }
 }
 
-impl ResolvesServerCert for CertificateChooser {
+impl ResolvesServerCert for ServerCertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().and_then(|name| ServerName::try_from(name).ok());
         let mut usable = self.certificates.iter().filter(|certified| self.is_usable(certified, &hello)).peekable();
@@ -138,11 +138,11 @@ impl ResolvesServerCert for CertificateChooser {
     }
 }
 
-/// What whoever dials shows when it is asked: the first certificate whose key can sign as the other side wants.
+/// Selects the first client certificate whose key supports one of the server's signature schemes.
 #[derive(Debug)]
-pub(crate) struct ShownCertificates(pub(crate) Vec<Arc<CertifiedKey>>);
+pub(crate) struct ClientCertResolver(pub(crate) Vec<Arc<CertifiedKey>>);
 
-impl ResolvesClientCert for ShownCertificates {
+impl ResolvesClientCert for ClientCertResolver {
     fn resolve(&self, _authorities: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.0.iter().find(|certified| certified.key.choose_scheme(schemes).is_some()).cloned()
     }

@@ -1,4 +1,4 @@
-//! TLS configurations, of a listener and of whoever dials: what an operator wrote, built once into what sessions share.
+//! Server and client TLS configurations, built once and shared by sessions.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ use rustls::server::UnbufferedServerConnection;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::ServerName;
 
-use super::certificate::{load_pair, CertificateChooser, ShownCertificates};
+use super::certificate::{load_pair, ClientCertResolver, ServerCertResolver};
 use super::error::{TlsConfigError, TlsError};
 use super::names::{choose_curves, choose_suites};
 use super::session::TlsSession;
@@ -19,7 +19,7 @@ use super::verify::{client_verifier, server_verifier};
 static FROM_TLS12: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS13, &rustls::version::TLS12];
 static FROM_TLS13: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
 
-/// The lowest protocol version that is spoken.
+/// The minimum protocol version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MinVersion {
     /// TLS 1.2 and 1.3.
@@ -30,7 +30,7 @@ pub enum MinVersion {
 }
 
 impl MinVersion {
-    /// Reads `1.2` or `1.3`.
+    /// Parses `1.2` or `1.3`.
     pub fn parse(text: &str) -> Result<Self, TlsConfigError> {
         match text {
             "1.2" => Ok(Self::Tls12),
@@ -48,28 +48,28 @@ impl MinVersion {
     }
 }
 
-/// One `tls` block of a listener (reference: operations 2.8).
+/// The `tls` block of a listener.
 #[derive(Debug, Clone, Default)]
 pub struct TlsServerSpec {
-    /// Certificate chain and key, as paths of PEM files. The first that suits a client is shown to it.
+    /// PEM paths of certificate chains and keys. A client gets the first compatible pair.
     pub certificates: Vec<(PathBuf, PathBuf)>,
-    /// Roots for client certificates; the system's when absent.
+    /// Roots for client certificates. Defaults to the system roots.
     pub ca_pem: Option<PathBuf>,
-    /// Whether a client must show a certificate that the roots vouch for.
+    /// Whether clients must present a trusted certificate.
     pub verify: bool,
-    /// The lowest version.
+    /// Minimum protocol version.
     pub min_version: MinVersion,
     /// Names of TLS 1.2 suites; empty for all that are supported. TLS 1.3 suites are fixed.
     pub cipher_suites: Vec<String>,
-    /// Names of curves, most wanted first; empty for all that are supported.
+    /// Curve names in order of preference; empty for all supported curves.
     pub curves: Vec<String>,
-    /// SHA-256 of the public keys (SubjectPublicKeyInfo) a client may have; empty for any.
+    /// SHA-256 hashes of the allowed client keys (SubjectPublicKeyInfo); empty allows any.
     pub pinned_sha256: Vec<[u8; 32]>,
 }
 
-/// What every session of one listener shares: keys, roots, tickets.
+/// Keys, roots and session ticket state shared by a listener's sessions.
 ///
-/// Sessions that run keep the configuration they began with, so a reload makes a new `TlsServer` for new connections.
+/// Existing sessions keep their configuration. A reload builds a new `TlsServer` for new connections.
 #[derive(Clone)]
 pub struct TlsServer {
     config: Arc<ServerConfig>,
@@ -77,19 +77,19 @@ pub struct TlsServer {
 }
 
 impl TlsServer {
-    /// Reads the files and checks the names. Errors have the texts of nats-server.
+    /// Loads the files and validates cipher and curve names. Error messages match nats-server.
     pub fn build(spec: &TlsServerSpec) -> Result<Self, TlsConfigError> {
         let mut provider = provider_of_ring::default_provider();
         choose_suites(&mut provider, &spec.cipher_suites)?;
         choose_curves(&mut provider, &spec.curves)?;
-        let chooser = CertificateChooser {
+        let resolver = ServerCertResolver {
             certificates: load_pairs(&provider, &spec.certificates)?,
             suites: provider.cipher_suites.clone(),
         };
         let provider = Arc::new(provider);
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(spec.min_version.versions())
-            .map_err(library)?;
+            .map_err(rustls_error)?;
         let builder = if spec.verify {
             builder.with_client_cert_verifier(client_verifier(&provider, spec.ca_pem.as_deref())?)
         } else {
@@ -98,16 +98,16 @@ impl TlsServer {
             }
             builder.with_no_client_auth()
         };
-        let mut config = builder.with_cert_resolver(Arc::new(chooser));
+        let mut config = builder.with_cert_resolver(Arc::new(resolver));
         config.ignore_client_order = true;
-        config.ticketer = provider_of_ring::Ticketer::new().map_err(library)?;
+        config.ticketer = provider_of_ring::Ticketer::new().map_err(rustls_error)?;
         config.send_tls13_tickets = 1;
         Ok(Self { config: Arc::new(config), pins: spec.pinned_sha256.clone().into() })
     }
 
     /// Starts the server's side of a session.
     pub fn accept(&self) -> Result<TlsSession, TlsError> {
-        Ok(TlsSession::accepted(UnbufferedServerConnection::new(self.config.clone())?, self.pins.clone()))
+        Ok(TlsSession::new_server(UnbufferedServerConnection::new(self.config.clone())?, self.pins.clone()))
     }
 }
 
@@ -117,26 +117,26 @@ impl fmt::Debug for TlsServer {
     }
 }
 
-/// One `tls` block of a connection that is dialled (reference: operations 2.8).
+/// The `tls` block of an outbound connection.
 #[derive(Debug, Clone, Default)]
 pub struct TlsClientSpec {
-    /// Certificate chain and key, as paths of PEM files: what the other side may be shown if it asks.
+    /// PEM paths of client certificate chains and keys, presented if the server asks.
     pub certificates: Vec<(PathBuf, PathBuf)>,
-    /// Roots for the other side's certificate; the system's when absent.
+    /// Roots for the server certificate. Defaults to the system roots.
     pub ca_pem: Option<PathBuf>,
-    /// Whether any certificate will do.
+    /// Whether to skip certificate verification.
     pub insecure: bool,
-    /// The lowest version.
+    /// Minimum protocol version.
     pub min_version: MinVersion,
     /// Names of TLS 1.2 suites; empty for all that are supported. TLS 1.3 suites are fixed.
     pub cipher_suites: Vec<String>,
-    /// Names of curves, most wanted first; empty for all that are supported.
+    /// Curve names in order of preference; empty for all supported curves.
     pub curves: Vec<String>,
-    /// SHA-256 of the public keys (SubjectPublicKeyInfo) the other side may have; empty for any.
+    /// SHA-256 hashes of the allowed server keys (SubjectPublicKeyInfo); empty allows any.
     pub pinned_sha256: Vec<[u8; 32]>,
 }
 
-/// What every session that is dialled with one configuration shares.
+/// Configuration shared by outbound sessions.
 #[derive(Clone)]
 pub struct TlsClient {
     config: Arc<ClientConfig>,
@@ -144,7 +144,7 @@ pub struct TlsClient {
 }
 
 impl TlsClient {
-    /// Reads the files and checks the names. Errors have the texts of nats-server.
+    /// Loads the files and validates cipher and curve names. Error messages match nats-server.
     pub fn build(spec: &TlsClientSpec) -> Result<Self, TlsConfigError> {
         let mut provider = provider_of_ring::default_provider();
         choose_suites(&mut provider, &spec.cipher_suites)?;
@@ -154,19 +154,19 @@ impl TlsClient {
         let provider = Arc::new(provider);
         let mut config = ClientConfig::builder_with_provider(provider.clone())
             .with_protocol_versions(spec.min_version.versions())
-            .map_err(library)?
+            .map_err(rustls_error)?
             .dangerous()
             .with_custom_certificate_verifier(server_verifier(&provider, spec.ca_pem.as_deref(), spec.insecure)?)
-            .with_client_cert_resolver(Arc::new(ShownCertificates(certificates)));
-        // Connections between servers are few, and last.
+            .with_client_cert_resolver(Arc::new(ClientCertResolver(certificates)));
+        // Connections between servers are few and long-lived.
         config.resumption = Resumption::disabled();
         Ok(Self { config: Arc::new(config), pins: spec.pinned_sha256.clone().into() })
     }
 
-    /// Starts the session of a connection to `host`, a name or an address; its first flight waits in the output.
+    /// Starts a client session for `host`, a name or IP address. The ClientHello is queued as output.
     pub fn dial(&self, host: &str) -> Result<TlsSession, TlsError> {
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::NotAName(host.to_owned()))?;
-        TlsSession::dialled(UnbufferedClientConnection::new(self.config.clone(), name)?, self.pins.clone())
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::InvalidServerName(host.to_owned()))?;
+        TlsSession::new_client(UnbufferedClientConnection::new(self.config.clone(), name)?, self.pins.clone())
     }
 }
 
@@ -176,7 +176,7 @@ impl fmt::Debug for TlsClient {
     }
 }
 
-fn library(error: rustls::Error) -> TlsConfigError {
+fn rustls_error(error: rustls::Error) -> TlsConfigError {
     TlsConfigError::Library(error.to_string())
 }
 
@@ -187,14 +187,14 @@ fn load_pairs(
     if pairs.is_empty() {
         return Err(TlsConfigError::NoCertificate);
     }
-    let place = |index: usize| match pairs.len() {
+    let position = |index: usize| match pairs.len() {
         1 => String::new(),
         count => format!(" {}/{count}", index + 1),
     };
     let load = |(index, (cert, key)): (usize, &(PathBuf, PathBuf))| {
         load_pair(provider, cert, key)
             .map(Arc::new)
-            .map_err(|reason| TlsConfigError::Pair { place: place(index), reason })
+            .map_err(|reason| TlsConfigError::Pair { position: position(index), reason })
     };
     pairs.iter().enumerate().map(load).collect()
 }

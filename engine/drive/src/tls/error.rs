@@ -1,4 +1,4 @@
-//! What goes wrong with TLS, in the words that logs and configuration errors of NATS servers use.
+//! TLS errors, worded as in nats-server.
 
 use std::fmt;
 use std::io;
@@ -6,50 +6,50 @@ use std::path::PathBuf;
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage, PeerIncompatible};
 
-/// Why a configuration cannot be built. The text is the one an operator reads beside file and line.
+/// An invalid TLS configuration. The message is shown with the config file and line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TlsConfigError {
-    /// A file named by the configuration cannot be read; `step` is what failed on it.
+    /// A configured file cannot be read.
     File {
         /// `open` or `read`.
-        step: &'static str,
+        operation: &'static str,
         /// The path as configured.
         path: PathBuf,
-        /// The system's reason.
+        /// The OS error message.
         reason: String,
     },
-    /// One certificate and key pair is unfit; `place` is ` 2/3` when there are several.
+    /// A certificate and key pair is invalid.
     Pair {
-        /// Which of several, or empty.
-        place: String,
-        /// What is wrong with it.
+        /// The pair's position, such as ` 2/3`, or empty if there is only one.
+        position: String,
+        /// The cause.
         reason: PairError,
     },
-    /// `ca_file` holds no certificate that can be a root.
+    /// `ca_file` contains no usable root certificate.
     RootCa,
-    /// Client certificates shall be verified, but neither `ca_file` nor the system has roots.
+    /// Verification is required, but there is no `ca_file` and the system has no roots.
     NoSystemRoots,
     /// No certificate is configured.
     NoCertificate,
-    /// Not a cipher suite's name.
+    /// Unknown cipher suite name.
     UnrecognizedCipher(String),
-    /// A cipher suite nats-server has and natsfleet has not.
+    /// A cipher suite that only nats-server supports.
     UnsupportedCipher(String),
-    /// Not a curve's name.
+    /// Unknown curve name.
     UnrecognizedCurve(String),
-    /// A curve nats-server has and natsfleet has not.
+    /// A curve that only nats-server supports.
     UnsupportedCurve(String),
     /// A version below 1.2.
     UnsupportedVersion(String),
-    /// Not a version.
+    /// Unknown version string.
     UnknownVersion(String),
-    /// Not 64 hexadecimal digits.
+    /// A pin that is not 64 hexadecimal digits.
     BadPin(String),
-    /// The TLS library refuses the combination.
+    /// rustls rejected the configuration.
     Library(String),
 }
 
-/// What is wrong with a certificate and its key.
+/// An error in a certificate and key pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PairError {
     /// A file cannot be read.
@@ -60,48 +60,48 @@ pub enum PairError {
     NoKeyPem,
     /// The key file holds a certificate.
     CertificateAsKey,
-    /// The key cannot be read (unknown form, or encrypted).
-    KeyUnparsed,
-    /// The certificate cannot be read.
-    CertificateUnparsed,
-    /// Both are of one kind, but do not belong together.
+    /// The key is encrypted or in an unknown format.
+    InvalidKey,
+    /// The certificate cannot be parsed.
+    InvalidCertificate,
+    /// The key has the right type but does not match the certificate.
     KeyMismatch,
-    /// RSA with ECDSA, or the like.
+    /// The key and certificate use different algorithms, such as RSA and ECDSA.
     KeyTypeMismatch,
 }
 
 impl TlsConfigError {
     /// An I/O error on `path`.
     pub(crate) fn file(path: &std::path::Path, error: &io::Error) -> Self {
-        let step = if error.kind() == io::ErrorKind::IsADirectory { "read" } else { "open" };
-        Self::File { step, path: path.to_path_buf(), reason: plain_reason(error) }
+        let operation = if error.kind() == io::ErrorKind::IsADirectory { "read" } else { "open" };
+        Self::File { operation, path: path.to_path_buf(), reason: plain_reason(error) }
     }
 }
 
-/// The system's text without the number, in lower case: `no such file or directory`.
+/// Formats an OS error in lower case and without its number: `no such file or directory`.
 fn plain_reason(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
-    let mut letters = text.chars();
-    letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
+    let mut chars = text.chars();
+    chars.next().map(|first| first.to_lowercase().chain(chars).collect()).unwrap_or_default()
 }
 
 impl fmt::Display for TlsConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File { step, path, reason } => write!(f, "{step} {}: {reason}", path.display()),
-            Self::Pair { place, reason } => write!(f, "error parsing X509 certificate/key pair{place}: {reason}"),
+            Self::File { operation, path, reason } => write!(f, "{operation} {}: {reason}", path.display()),
+            Self::Pair { position, reason } => write!(f, "error parsing X509 certificate/key pair{position}: {reason}"),
             Self::RootCa => f.write_str("failed to parse root ca certificate"),
             Self::NoSystemRoots => f.write_str("'verify' needs a 'ca_file': this system has no root certificates"),
             Self::NoCertificate => f.write_str("missing 'cert_file' in TLS configuration"),
             Self::UnrecognizedCipher(name) => write!(f, "unrecognized cipher {name}"),
             Self::UnsupportedCipher(name) => write!(
                 f,
-                "cipher suite {name} is not supported: wanted an ECDHE suite with AES-GCM or CHACHA20-POLY1305, or a TLS 1.3 suite"
+                "cipher suite {name} is not supported: use an ECDHE suite with AES-GCM or CHACHA20-POLY1305, or a TLS 1.3 suite"
             ),
             Self::UnrecognizedCurve(name) => write!(f, "unrecognized curve preference {name}"),
             Self::UnsupportedCurve(name) => {
-                write!(f, "curve preference {name} is not supported: wanted X25519, CurveP256 or CurveP384")
+                write!(f, "curve preference {name} is not supported: use X25519, CurveP256 or CurveP384")
             }
             Self::UnsupportedVersion(name) => write!(f, "unsupported TLS version: TLS {name}"),
             Self::UnknownVersion(name) => write!(f, "unknown version: {name}"),
@@ -109,7 +109,7 @@ impl fmt::Display for TlsConfigError {
                 f,
                 "'pinned_certs' key {pin} does not look like hex-encoded sha256 of DER encoded SubjectPublicKeyInfo"
             ),
-            Self::Library(reason) => write!(f, "TLS configuration refused: {reason}"),
+            Self::Library(reason) => write!(f, "invalid TLS configuration: {reason}"),
         }
     }
 }
@@ -121,8 +121,8 @@ impl fmt::Display for PairError {
             Self::NoCertificatePem => "tls: failed to find any PEM data in certificate input",
             Self::NoKeyPem => "tls: failed to find any PEM data in key input",
             Self::CertificateAsKey => "tls: found a certificate rather than a key in the PEM for the private key",
-            Self::KeyUnparsed => "tls: failed to parse private key",
-            Self::CertificateUnparsed => "x509: malformed certificate",
+            Self::InvalidKey => "tls: failed to parse private key",
+            Self::InvalidCertificate => "x509: malformed certificate",
             Self::KeyMismatch => "tls: private key does not match public key",
             Self::KeyTypeMismatch => "tls: private key type does not match public key type",
         })
@@ -131,37 +131,37 @@ impl fmt::Display for PairError {
 
 impl std::error::Error for TlsConfigError {}
 
-/// Why a session ended. The text follows `TLS handshake error: ` in the log.
+/// A session error. The log shows it after `TLS handshake error: `.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TlsError {
-    /// The peer does not speak TLS at all; nothing is owed to it, not even an alert.
+    /// The peer does not speak TLS. No alert is sent.
     NotTls,
-    /// The peer's certificate is none of the pinned ones.
+    /// The peer's certificate matches no pin.
     NotPinned,
-    /// Bytes for an unfinished handshake or unread plaintext reached their bound.
+    /// A session buffer would exceed its limit.
     Backlog {
-        /// What the session would have to hold.
+        /// The required size.
         bytes: usize,
-        /// What it may hold.
+        /// The limit.
         bytes_max: usize,
     },
-    /// The buffer handed in for ciphertext is too small; nothing was encrypted.
+    /// The ciphertext buffer is too small; nothing was encrypted.
     OutputTooSmall {
-        /// The size that suffices.
+        /// The required size.
         need: usize,
     },
     /// Application data was written before the handshake ended or after the session was closed.
     NotOpen,
     /// Encryption keys are used up and cannot be renewed (TLS 1.2 only, after some 2^24 records).
     KeysExhausted,
-    /// Whoever is to be dialled has neither a host's name nor an address.
-    NotAName(String),
-    /// The protocol failed, as the TLS library saw it.
+    /// The dial target is neither a host name nor an IP address.
+    InvalidServerName(String),
+    /// A protocol error from rustls.
     Protocol(rustls::Error),
 }
 
 impl TlsError {
-    /// Whether the peer was no TLS client at all: worth a debug line, not an error line.
+    /// Returns true if the peer did not speak TLS, which is logged only at debug level.
     pub fn is_not_tls(&self) -> bool {
         matches!(self, Self::NotTls)
     }
@@ -179,13 +179,13 @@ impl fmt::Display for TlsError {
             Self::NotTls => f.write_str("tls: first record does not look like a TLS handshake"),
             Self::NotPinned => f.write_str("certificate not pinned"),
             Self::Backlog { bytes, bytes_max } => {
-                write!(f, "tls: {bytes} bytes wait to be processed, at most {bytes_max} may")
+                write!(f, "tls: {bytes} buffered bytes exceed the limit of {bytes_max}")
             }
             Self::OutputTooSmall { need } => {
                 write!(f, "tls: output buffer too small, {need} bytes are needed")
             }
             Self::NotOpen => f.write_str("tls: session is not open for application data"),
-            Self::NotAName(host) => write!(f, "tls: {host} is no name of a host"),
+            Self::InvalidServerName(host) => write!(f, "tls: {host} is not a valid host name or IP address"),
             Self::KeysExhausted => f.write_str("tls: encryption keys are exhausted"),
             Self::Protocol(error) => write_protocol(f, error),
         }
@@ -232,7 +232,7 @@ fn write_protocol(f: &mut fmt::Formatter<'_>, error: &rustls::Error) -> fmt::Res
 
 fn write_certificate(f: &mut fmt::Formatter<'_>, reason: &CertificateError) -> fmt::Result {
     match reason {
-        // A bad signature is what an authority of the same name with another key looks like.
+        // A CA with the same name but a different key shows up as a bad signature.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             f.write_str("x509: certificate signed by unknown authority")
         }
@@ -255,7 +255,7 @@ fn write_certificate(f: &mut fmt::Formatter<'_>, reason: &CertificateError) -> f
     }
 }
 
-/// The alert in words.
+/// Returns the description of an alert.
 fn alert_text(alert: AlertDescription) -> String {
     let text = match alert {
         AlertDescription::CloseNotify => "close notify",

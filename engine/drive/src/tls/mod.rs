@@ -1,11 +1,11 @@
-//! TLS of listeners, and of connections to other servers: configurations built once, sessions driven by whoever owns the socket.
+//! TLS for listeners and outbound server connections.
 //!
-//! A [`TlsSession`] is sans-IO: ciphertext goes in, plaintext and ciphertext come out, nothing waits. The control plane
-//! drives the handshake, then the session moves with its socket to a forwarding thread, which decrypts in its read
-//! buffer and encrypts straight into its output buffer. Records are rustls's unbuffered API over the `ring` provider.
+//! A [`TlsSession`] is sans-IO: it takes ciphertext, produces plaintext and ciphertext, and never blocks. The control
+//! plane drives the handshake. The session then moves with its socket to a forwarding thread, which decrypts in its
+//! read buffer and encrypts directly into its output buffer. It uses rustls's unbuffered API with the `ring` provider.
 //!
-//! Invariants: no input makes a session panic; what it holds for an unfinished record or handshake is bounded; a session
-//! without unfinished business owns no buffer. Deliberately absent: sockets, time-outs, ALPN, early data.
+//! No input can make a session panic, buffering of incomplete records and handshakes is bounded, and an idle session
+//! owns no buffers. The caller handles sockets and timeouts. ALPN and early data are not supported.
 
 mod batch;
 mod certificate;

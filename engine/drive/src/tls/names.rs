@@ -1,11 +1,11 @@
-//! Names of cipher suites, curves and versions as configuration files and monitoring spell them (reference: security 10.2).
+//! Names of cipher suites, curves and versions as used in configuration and monitoring.
 
 use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, NamedGroup, ProtocolVersion, SupportedCipherSuite};
 
 use super::error::TlsConfigError;
 
-/// Suites that can be had, most wanted first where the processor has AES instructions.
+/// Supported suites, in order of preference on CPUs with AES instructions.
 const SUITES: [(&str, CipherSuite); 9] = [
     ("TLS_AES_128_GCM_SHA256", CipherSuite::TLS13_AES_128_GCM_SHA256),
     ("TLS_AES_256_GCM_SHA384", CipherSuite::TLS13_AES_256_GCM_SHA384),
@@ -18,8 +18,8 @@ const SUITES: [(&str, CipherSuite); 9] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-/// Suites that nats-server has besides: CBC, RC4, 3DES, and key exchange by RSA.
-const SUITES_ABSENT: [&str; 16] = [
+/// Suites that only nats-server supports: CBC, RC4, 3DES and RSA key exchange.
+const UNSUPPORTED_SUITES: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
     "TLS_RSA_WITH_AES_128_CBC_SHA",
@@ -52,28 +52,29 @@ const CURVES: [(&str, NamedGroup); 7] = [
 ///
 /// TLS 1.3 suites always stay, and the order of `names` does not matter: both as in nats-server.
 pub(crate) fn choose_suites(provider: &mut CryptoProvider, names: &[String]) -> Result<(), TlsConfigError> {
-    let mut wanted = Vec::new();
+    let mut selected = Vec::new();
     for name in names {
         match SUITES.iter().find(|(known, _)| known == name) {
-            Some((_, suite)) => wanted.push(*suite),
-            None if is_absent(name) => return Err(TlsConfigError::UnsupportedCipher(name.clone())),
+            Some((_, suite)) => selected.push(*suite),
+            None if is_unsupported(name) => return Err(TlsConfigError::UnsupportedCipher(name.clone())),
             None => return Err(TlsConfigError::UnrecognizedCipher(name.clone())),
         }
     }
-    let keep =
-        |suite: &SupportedCipherSuite| suite.tls13().is_some() || wanted.is_empty() || wanted.contains(&suite.suite());
+    let keep = |suite: &SupportedCipherSuite| {
+        suite.tls13().is_some() || selected.is_empty() || selected.contains(&suite.suite())
+    };
     provider.cipher_suites.retain(keep);
     let rank = |suite: &SupportedCipherSuite| SUITES.iter().position(|(_, known)| *known == suite.suite());
-    provider.cipher_suites.sort_by_key(|suite| (is_slow_here(suite), rank(suite)));
+    provider.cipher_suites.sort_by_key(|suite| (is_slow_on_this_cpu(suite), rank(suite)));
     Ok(())
 }
 
-fn is_absent(name: &str) -> bool {
-    SUITES_ABSENT.contains(&name)
+fn is_unsupported(name: &str) -> bool {
+    UNSUPPORTED_SUITES.contains(&name)
 }
 
-/// AES-GCM without instructions for it is slow and leaks timing: such processors prefer ChaCha20.
-fn is_slow_here(suite: &SupportedCipherSuite) -> bool {
+/// Software AES-GCM is slow and leaks timing, so CPUs without AES instructions prefer ChaCha20.
+fn is_slow_on_this_cpu(suite: &SupportedCipherSuite) -> bool {
     let chacha = suite_name(suite.suite()).is_some_and(|name| name.contains("CHACHA20"));
     chacha == has_aes_instructions()
 }
@@ -97,8 +98,8 @@ pub(crate) fn choose_curves(provider: &mut CryptoProvider, names: &[String]) -> 
         let Some((_, group)) = CURVES.iter().find(|(known, _)| known == name) else {
             return Err(TlsConfigError::UnrecognizedCurve(name.clone()));
         };
-        match provider.kx_groups.iter().find(|have| have.name() == *group) {
-            Some(have) => groups.push(*have),
+        match provider.kx_groups.iter().find(|supported| supported.name() == *group) {
+            Some(supported) => groups.push(*supported),
             None => return Err(TlsConfigError::UnsupportedCurve(name.clone())),
         }
     }
@@ -106,7 +107,7 @@ pub(crate) fn choose_curves(provider: &mut CryptoProvider, names: &[String]) -> 
     Ok(())
 }
 
-/// The name of a negotiated suite, `None` for one that is never negotiated here.
+/// Returns a suite's name, or `None` if it is not supported.
 pub(crate) fn suite_name(suite: CipherSuite) -> Option<&'static str> {
     SUITES.iter().find(|(_, known)| *known == suite).map(|(name, _)| *name)
 }

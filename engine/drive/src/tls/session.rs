@@ -1,8 +1,8 @@
-//! One TLS connection as a value: ciphertext in, plaintext and ciphertext out.
+//! A sans-IO TLS session.
 //!
-//! Two ways in and out. [`TlsSession::receive`] and [`TlsSession::write_plain`] keep what they produce until it is taken:
-//! that suits a handshake. [`TlsSession::decrypt`] and [`TlsSession::encrypt_into`] work in the caller's buffers: that
-//! suits a forwarding thread. Both may be mixed; what waits in the session goes first.
+//! [`TlsSession::receive`] and [`TlsSession::write_plain`] buffer their results, which suits the handshake.
+//! [`TlsSession::decrypt`] and [`TlsSession::encrypt_into`] work in the caller's buffers, which suits a forwarding
+//! thread. The two styles can be mixed; buffered data always comes first.
 
 use std::fmt;
 use std::mem;
@@ -17,28 +17,28 @@ use super::error::TlsError;
 use super::names::{suite_name, version_name};
 use super::verify::is_pinned;
 
-/// Plaintext that fits one record.
+/// Maximum plaintext per record.
 pub const RECORD_PLAIN_BYTES_MAX: usize = 16_384;
-/// What a session holds at most of a handshake message or record that is not complete.
+/// Buffer limit for an incomplete handshake message or record.
 pub const HANDSHAKE_BYTES_MAX: usize = 96 * 1024;
-/// What a session holds at most, unless told otherwise, of plaintext that nobody read or output that nobody took.
+/// Default buffer limit for unread plaintext and for untaken output.
 pub const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 const HEADER_BYTES: usize = 5;
-/// Header, explicit nonce and tag of TLS 1.2 with AES-GCM: no suite adds more to a record.
+/// The largest per-record overhead: header, explicit nonce and tag of TLS 1.2 with AES-GCM.
 const RECORD_OVERHEAD_MAX: usize = 29;
-/// A key update that was due and the closing alert, encrypted.
+/// Space for a pending key update and the close alert, both encrypted.
 const CLOSE_BYTES_MAX: usize = 128;
 const CONTENT_ALERT: u8 = 21;
 const CONTENT_HANDSHAKE: u8 = 22;
 
-/// The library has a type for each side; what is done with them is the same.
+/// Unifies the server and client connection types of rustls.
 enum Side {
     Accepted(Box<UnbufferedServerConnection>),
     Dialled(Box<UnbufferedClientConnection>),
 }
 
-/// Runs the records in a buffer and does the same with what came of them on either side.
+/// Processes the records in a buffer and evaluates the same body for either side.
 macro_rules! process_records {
     ($side:expr, $buffer:expr, |$status:pat_param| $body:expr) => {
         match &mut $side {
@@ -54,12 +54,12 @@ macro_rules! process_records {
     };
 }
 
-/// Writes something encrypted, once the library has nothing else to say.
+/// Performs an encrypted write after collecting pending rustls output.
 macro_rules! with_traffic {
     ($session:expr, |$traffic:ident| $write:expr) => {{
         $session.collect_output()?;
         loop {
-            // The library panics unless it sees the bytes it left unused again, in front.
+            // rustls panics unless the buffer starts with the bytes that it left unconsumed.
             process_records!($session.side, &mut $session.incoming, |UnbufferedStatus { state, .. }| match state {
                 Ok(ConnectionState::WriteTraffic(mut $traffic)) => break Ok($write),
                 Ok(ConnectionState::TransmitTlsData(transmit)) => transmit.done(),
@@ -71,11 +71,11 @@ macro_rules! with_traffic {
     }};
 }
 
-/// One side of a TLS connection. See the module for how to drive it.
+/// One side of a TLS connection.
 pub struct TlsSession {
     side: Side,
     pins: Arc<[[u8; 32]]>,
-    /// The front of a record, or of a handshake message that spans records, that is not complete.
+    /// An incomplete record, or an incomplete handshake message that spans records.
     incoming: Vec<u8>,
     plain: Vec<u8>,
     outgoing: Vec<u8>,
@@ -88,12 +88,12 @@ pub struct TlsSession {
 }
 
 impl TlsSession {
-    pub(crate) fn accepted(connection: UnbufferedServerConnection, pins: Arc<[[u8; 32]]>) -> Self {
+    pub(crate) fn new_server(connection: UnbufferedServerConnection, pins: Arc<[[u8; 32]]>) -> Self {
         Self::new(Side::Accepted(Box::new(connection)), pins)
     }
 
-    /// The first flight of whoever dials waits in the output.
-    pub(crate) fn dialled(connection: UnbufferedClientConnection, pins: Arc<[[u8; 32]]>) -> Result<Self, TlsError> {
+    /// Creates a client session with the ClientHello queued as output.
+    pub(crate) fn new_client(connection: UnbufferedClientConnection, pins: Arc<[[u8; 32]]>) -> Result<Self, TlsError> {
         let mut session = Self::new(Side::Dialled(Box::new(connection)), pins);
         session.collect_output()?;
         Ok(session)
@@ -115,15 +115,16 @@ impl TlsSession {
         }
     }
 
-    /// Bounds what [`receive`](Self::receive) and [`write_plain`](Self::write_plain) may leave waiting, each.
+    /// Sets the buffer limit that applies separately to [`receive`](Self::receive) and
+    /// [`write_plain`](Self::write_plain).
     pub fn set_buffer_limit(&mut self, bytes_max: usize) {
         self.buffer_bytes_max = bytes_max;
     }
 
-    /// Takes ciphertext from the peer; plaintext waits for [`read_plain`](Self::read_plain).
+    /// Decrypts `input` and buffers the plaintext for [`read_plain`](Self::read_plain).
     ///
-    /// An error is final, and repeated. Take and send the output afterwards all the same: it may hold the alert that
-    /// tells the peer why. Plaintext that came before the error can be read.
+    /// A protocol error is fatal, and later calls return it again. Still send the pending output, which may contain an
+    /// alert. Plaintext received before the error remains readable.
     pub fn receive(&mut self, input: &[u8]) -> Result<(), TlsError> {
         let bytes = self.plain.len().saturating_add(input.len());
         if bytes > self.buffer_bytes_max {
@@ -136,10 +137,10 @@ impl TlsSession {
         outcome
     }
 
-    /// Decrypts what was read into `input`, in place, and appends the plaintext of all its records to `plain`.
+    /// Decrypts `input` in place and appends the plaintext to `plain`.
     ///
-    /// Plaintext that waited goes first. The tail of a record that is not complete is kept, everything else in `input`
-    /// is used up. Errors as in [`receive`](Self::receive).
+    /// Buffered plaintext comes first. All of `input` is consumed, and an incomplete trailing record is buffered.
+    /// Errors are as in [`receive`](Self::receive).
     pub fn decrypt(&mut self, input: &mut [u8], plain: &mut Vec<u8>) -> Result<(), TlsError> {
         self.read_plain(plain);
         if let Some(failure) = &self.failure {
@@ -155,12 +156,12 @@ impl TlsSession {
 
     fn decrypt_records(&mut self, input: &mut [u8], plain: &mut Vec<u8>) -> Result<(), TlsError> {
         if self.peer_closed || self.close_sent {
-            // Whatever follows a closure alert is to be ignored (RFC 8446, 6.1), and who closes wants nothing more.
+            // Ignore input after the peer's closure alert (RFC 8446, 6.1) or our own.
             return Ok(());
         }
         let mut rest = input;
         while !rest.is_empty() && (!self.peer_accepted || !self.incoming.is_empty()) {
-            let take = self.bytes_wanted().min(rest.len());
+            let take = self.bytes_needed().min(rest.len());
             let (front, back) = mem::take(&mut rest).split_at_mut(take);
             rest = back;
             self.incoming.extend_from_slice(front);
@@ -174,8 +175,9 @@ impl TlsSession {
         Ok(())
     }
 
-    /// How many bytes to move behind those kept: what completes the record, or all there are while messages span records.
-    fn bytes_wanted(&self) -> usize {
+    /// Returns how many bytes to append to `incoming`: enough to complete the record, or all while a message spans
+    /// records.
+    fn bytes_needed(&self) -> usize {
         let have = self.incoming.len();
         if !self.peer_accepted {
             return usize::MAX;
@@ -187,7 +189,7 @@ impl TlsSession {
         }
     }
 
-    /// A peer that speaks something else is told apart at its first byte, as nats-server does.
+    /// Detects a non-TLS peer from its first bytes, as nats-server does.
     fn check_first_record(&mut self) -> Result<(), TlsError> {
         if self.first_record_seen {
             return Ok(());
@@ -228,7 +230,7 @@ impl TlsSession {
         }
     }
 
-    /// Runs the records in `buffer` and returns how many of its bytes are used up.
+    /// Processes the records in `buffer` and returns the number of bytes consumed.
     fn process(&mut self, buffer: &mut [u8], plain: &mut Vec<u8>) -> Result<usize, TlsError> {
         let mut used = 0;
         let plain_before = plain.len();
@@ -249,7 +251,7 @@ impl TlsSession {
                     Ok(ConnectionState::PeerClosed) => self.peer_closed = true,
                     Ok(_) => idle = true,
                     Err(error) => {
-                        // The alert is a courtesy; the error is the news.
+                        // The alert is best effort; return the original error.
                         let _ = self.collect_output();
                         return Err(error.into());
                     }
@@ -257,7 +259,7 @@ impl TlsSession {
                 discard
             });
             if !self.peer_accepted && !self.state().is_handshaking() {
-                // Data may have come right behind the handshake; nobody gets it from a peer that is refused.
+                // Discard any data that a rejected peer sent right after the handshake.
                 self.accept_peer().inspect_err(|_| plain.truncate(plain_before))?;
             }
             if self.peer_closed {
@@ -269,7 +271,7 @@ impl TlsSession {
         }
     }
 
-    /// The handshake is done: the last word on who the peer is.
+    /// Checks certificate pins after the handshake.
     fn accept_peer(&mut self) -> Result<(), TlsError> {
         if !self.pins.is_empty() && !is_pinned(&self.pins, self.leaf()) {
             return Err(TlsError::NotPinned);
@@ -278,9 +280,9 @@ impl TlsSession {
         Ok(())
     }
 
-    /// Moves what the library wants sent (flights, key updates, alerts) to the output.
+    /// Moves pending handshake messages, key updates and alerts to the output buffer.
     ///
-    /// The library looks at no input while it has output, so it gets none: after an error it must not see any.
+    /// No input is passed: rustls ignores it while it has output, and must not see any after an error.
     fn collect_output(&mut self) -> Result<(), TlsError> {
         while self.state().wants_write() {
             process_records!(self.side, &mut [], |UnbufferedStatus { state, .. }| match state {
@@ -299,34 +301,34 @@ impl TlsSession {
         }
     }
 
-    /// Moves the ciphertext that waits (handshake, alerts, data) behind `out`.
+    /// Moves pending ciphertext (handshake, alerts, data) to the end of `out`.
     pub fn take_output(&mut self, out: &mut Vec<u8>) {
         move_all(&mut self.outgoing, out);
     }
 
-    /// Whether ciphertext waits to be taken.
+    /// Returns true if ciphertext is pending.
     pub fn has_output(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether plaintext waits to be read.
+    /// Returns true if plaintext is buffered.
     pub fn has_plain(&self) -> bool {
         !self.plain.is_empty()
     }
 
-    /// Moves the plaintext that waits behind `out` and returns its size.
+    /// Moves buffered plaintext to the end of `out` and returns its length.
     pub fn read_plain(&mut self, out: &mut Vec<u8>) -> usize {
         let bytes = self.plain.len();
         move_all(&mut self.plain, out);
         bytes
     }
 
-    /// Puts plaintext back that was read too far: it is read first again.
+    /// Pushes plaintext back, so that the next read returns it first.
     pub fn unread_plain(&mut self, data: &[u8]) {
         self.plain.splice(..0, data.iter().copied());
     }
 
-    /// Encrypts `data`; the ciphertext waits for [`take_output`](Self::take_output).
+    /// Encrypts `data` and buffers it for [`take_output`](Self::take_output).
     pub fn write_plain(&mut self, data: &[u8]) -> Result<(), TlsError> {
         let bytes = self.outgoing.len().saturating_add(data.len());
         if bytes > self.buffer_bytes_max {
@@ -339,19 +341,19 @@ impl TlsSession {
         outcome
     }
 
-    /// Encrypts `data` into as few records as possible, behind `out`. Output that waited goes first.
+    /// Appends pending output to `out`, followed by `data` in as few records as possible.
     pub fn encrypt(&mut self, data: &[u8], out: &mut Vec<u8>) -> Result<(), TlsError> {
         self.take_output(out);
         let start = out.len();
-        let mut room = wire_bytes(data.len());
+        let mut capacity = wire_bytes(data.len());
         loop {
-            out.resize(start + room, 0);
+            out.resize(start + capacity, 0);
             match self.encrypt_into(data, out.get_mut(start..).unwrap_or_default()) {
                 Ok(written) => {
                     out.truncate(start + written);
                     return Ok(());
                 }
-                Err(TlsError::OutputTooSmall { need }) if need > room => room = need,
+                Err(TlsError::OutputTooSmall { need }) if need > capacity => capacity = need,
                 Err(error) => {
                     out.truncate(start);
                     return Err(error);
@@ -360,9 +362,10 @@ impl TlsSession {
         }
     }
 
-    /// Encrypts `data` at the front of `out` and returns the size written; [`wire_bytes`](Self::wire_bytes) tells the room it takes.
+    /// Encrypts `data` into `out` and returns the length written. [`wire_bytes`](Self::wire_bytes) gives the required
+    /// capacity.
     ///
-    /// Output that waited goes first. On [`TlsError::OutputTooSmall`] nothing is lost, and the call may be repeated.
+    /// Pending output comes first. After [`TlsError::OutputTooSmall`], nothing is lost and the call can be retried.
     pub fn encrypt_into(&mut self, data: &[u8], out: &mut [u8]) -> Result<usize, TlsError> {
         if !self.peer_accepted || self.close_sent || self.failure.is_some() {
             return Err(TlsError::NotOpen);
@@ -386,12 +389,13 @@ impl TlsSession {
         }
     }
 
-    /// Room that [`encrypt_into`](Self::encrypt_into) takes at most for `plain_bytes`, output that waits included.
+    /// Returns the capacity that [`encrypt_into`](Self::encrypt_into) needs for `plain_bytes`, including pending
+    /// output.
     pub fn wire_bytes(&self, plain_bytes: usize) -> usize {
         self.outgoing.len() + wire_bytes(plain_bytes)
     }
 
-    /// Says that nothing more will be sent; from now on input is ignored. The alert waits for [`take_output`](Self::take_output).
+    /// Queues `close_notify` for [`take_output`](Self::take_output). Further input is ignored.
     pub fn close_notify(&mut self) {
         if self.close_sent || self.failure.is_some() {
             return;
@@ -407,17 +411,17 @@ impl TlsSession {
         with_traffic!(self, |traffic| traffic.queue_close_notify(alert))
     }
 
-    /// Whether application data has to wait yet: the handshake is not complete, or the peer's key not checked.
+    /// Returns true until the handshake and the pin check have succeeded.
     pub fn is_handshaking(&self) -> bool {
         !self.peer_accepted
     }
 
-    /// Whether the peer said that it will send nothing more.
+    /// Returns true if the peer sent `close_notify`.
     pub fn is_peer_closed(&self) -> bool {
         self.peer_closed
     }
 
-    /// Whether the input so far ends inside a record: an end of the stream now is not a clean one.
+    /// Returns true if a record is incomplete, in which case EOF would be a truncation.
     pub fn is_mid_record(&self) -> bool {
         !self.incoming.is_empty()
     }
@@ -431,27 +435,27 @@ impl TlsSession {
         self.state().peer_certificates().and_then(|chain| chain.first()).map(AsRef::as_ref)
     }
 
-    /// The peer's own certificate, if it showed one. Resumed sessions remember it.
+    /// Returns the peer's leaf certificate, if any. It is also available in resumed sessions.
     pub fn peer_certificate_der(&self) -> Option<Vec<u8>> {
         self.leaf().map(<[u8]>::to_vec)
     }
 
-    /// The chain the peer showed, its own certificate first.
+    /// Returns the peer's certificate chain, leaf first.
     pub fn peer_certificates_der(&self) -> Vec<Vec<u8>> {
         self.state().peer_certificates().unwrap_or_default().iter().map(|der| der.to_vec()).collect()
     }
 
-    /// `1.2` or `1.3`, once it is agreed.
+    /// Returns the negotiated version: `1.2` or `1.3`.
     pub fn version(&self) -> Option<&'static str> {
         self.state().protocol_version().and_then(version_name)
     }
 
-    /// The cipher suite's name as nats-server prints it, once it is agreed.
+    /// Returns the negotiated cipher suite, named as in nats-server.
     pub fn cipher(&self) -> Option<&'static str> {
         self.state().negotiated_cipher_suite().and_then(|suite| suite_name(suite.suite()))
     }
 
-    /// Bytes the session's own buffers hold on the heap: none when it is idle.
+    /// Returns the heap capacity of the session's buffers, which is zero when idle.
     pub fn buffered_bytes(&self) -> usize {
         self.incoming.capacity() + self.plain.capacity() + self.outgoing.capacity()
     }
@@ -467,12 +471,12 @@ impl fmt::Debug for TlsSession {
     }
 }
 
-/// Bytes that records for `plain_bytes` take at most.
+/// Returns the maximum ciphertext size for `plain_bytes`.
 fn wire_bytes(plain_bytes: usize) -> usize {
     plain_bytes + plain_bytes.div_ceil(RECORD_PLAIN_BYTES_MAX) * RECORD_OVERHEAD_MAX
 }
 
-/// The size of the record that `bytes` begins with, once its header is there.
+/// Returns the size of the first record in `bytes`, if its header is complete.
 fn record_bytes(bytes: &[u8]) -> Option<usize> {
     match bytes {
         [_, _, _, high, low, ..] => Some(HEADER_BYTES + usize::from(u16::from_be_bytes([*high, *low]))),
@@ -480,7 +484,7 @@ fn record_bytes(bytes: &[u8]) -> Option<usize> {
     }
 }
 
-/// Moves `from` behind `to`, without copying where that is possible, and leaves `from` without memory.
+/// Appends `from` to `to`, without copying if possible, and leaves `from` unallocated.
 fn move_all(from: &mut Vec<u8>, to: &mut Vec<u8>) {
     let bytes = mem::take(from);
     if to.capacity() == 0 {
@@ -492,15 +496,15 @@ fn move_all(from: &mut Vec<u8>, to: &mut Vec<u8>) {
 
 fn encode<Data>(mut data: EncodeTlsData<'_, Data>, outgoing: &mut Vec<u8>) -> Result<(), TlsError> {
     let start = outgoing.len();
-    let mut room = 0;
+    let mut capacity = 0;
     loop {
-        outgoing.resize(start + room, 0);
+        outgoing.resize(start + capacity, 0);
         match data.encode(outgoing.get_mut(start..).unwrap_or_default()) {
             Ok(written) => {
                 outgoing.truncate(start + written);
                 return Ok(());
             }
-            Err(EncodeError::InsufficientSize(size)) if size.required_size > room => room = size.required_size,
+            Err(EncodeError::InsufficientSize(size)) if size.required_size > capacity => capacity = size.required_size,
             Err(error) => return Err(TlsError::Protocol(rustls::Error::General(error.to_string()))),
         }
     }

@@ -1,4 +1,4 @@
-//! Who may be on the other side: client certificates against roots, and pinned keys (reference: security 10.3).
+//! Peer verification against root certificates and pinned keys.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use super::certificate::{load_roots, load_system_roots};
 use super::error::TlsConfigError;
 
-/// SHA-256 over the DER of a certificate's SubjectPublicKeyInfo; `None` when `certificate` is not one.
+/// Returns the SHA-256 of a certificate's DER SubjectPublicKeyInfo, or `None` if it cannot be parsed.
 pub fn spki_sha256(certificate: &[u8]) -> Option<[u8; 32]> {
     let certificate = CertificateDer::from(certificate);
     let spki = ParsedCertificate::try_from(&certificate).ok()?.subject_public_key_info();
     ring::digest::digest(&ring::digest::SHA256, spki.as_ref()).as_ref().try_into().ok()
 }
 
-/// Whether the peer's leaf carries one of the pinned keys. A peer without certificate never does.
+/// Returns true if the peer has a leaf certificate with a pinned key.
 pub(crate) fn is_pinned(pins: &[[u8; 32]], leaf: Option<&[u8]>) -> bool {
     leaf.and_then(spki_sha256).is_some_and(|seen| pins.contains(&seen))
 }
@@ -40,7 +40,7 @@ pub fn parse_pin(text: &str) -> Result<[u8; 32], TlsConfigError> {
     Ok(pin)
 }
 
-/// Demands a client certificate that leads to `ca_pem`, or to the system's roots without one.
+/// Builds a verifier that requires a client certificate chaining to `ca_pem`, or by default to the system roots.
 pub(crate) fn client_verifier(
     provider: &Arc<CryptoProvider>,
     ca_pem: Option<&Path>,
@@ -55,15 +55,15 @@ pub(crate) fn client_verifier(
     builder.build().map_err(|error| TlsConfigError::Library(error.to_string()))
 }
 
-/// Demands a certificate for the name that was dialled, which leads to `ca_pem`, or to the system's roots without one.
-/// With `insecure` any certificate will do, as long as the other side has its key.
+/// Builds a verifier that requires a certificate for the dialled name chaining to `ca_pem`, or by default to the system
+/// roots. With `insecure`, the server only has to prove that it holds the certificate's key.
 pub(crate) fn server_verifier(
     provider: &Arc<CryptoProvider>,
     ca_pem: Option<&Path>,
     insecure: bool,
 ) -> Result<Arc<dyn ServerCertVerifier>, TlsConfigError> {
     if insecure {
-        return Ok(Arc::new(AnyCertificate(provider.clone())));
+        return Ok(Arc::new(InsecureVerifier(provider.clone())));
     }
     let roots = match ca_pem {
         Some(path) => load_roots(path)?,
@@ -74,11 +74,11 @@ pub(crate) fn server_verifier(
     Ok(verifier)
 }
 
-/// `insecure: true`: nobody vouches for the certificate.
+/// Accepts any certificate (`insecure: true`).
 #[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
+struct InsecureVerifier(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _leaf: &CertificateDer<'_>,

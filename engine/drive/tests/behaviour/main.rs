@@ -1,10 +1,10 @@
-//! The threads and sockets from outside.
+//! Black-box tests of the I/O driver.
 
-mod answers;
-mod lent_output;
+mod event_ordering;
 mod manual_matches_threads;
+mod offloaded_writes;
+mod tls_client;
 mod tls_config;
-mod tls_dialled;
 mod tls_hostile;
 mod tls_kit;
 mod tls_sessions;

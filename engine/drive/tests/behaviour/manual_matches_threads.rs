@@ -1,30 +1,30 @@
-//! The manual drive and a forwarding thread hold the same dialogues, byte for byte.
+//! The manual driver and a forwarding thread produce identical output.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use natsfleet_core::conn::{Admission, Wishes};
+use natsfleet_core::conn::{Admission, ConnectOptions};
 use natsfleet_core::engine::Settings;
 use natsfleet_core::event::Event;
-use natsfleet_drive::{Forwarder, Manual};
+use natsfleet_drive::{Forwarder, ManualDriver};
 use proptest::prelude::*;
 
 const SEED: u64 = 99;
 const CONNS: u64 = 4;
 const DEADLINE: Duration = Duration::from_secs(10);
 
-fn admission(cid: u64, wishes: Wishes) -> Admission {
+fn admission(cid: u64, options: ConnectOptions) -> Admission {
     let first_pong_info = b"INFO {\"late\":true}\r\n".as_slice().into();
-    Admission { cid, wishes, payload_max: 3000, subs_max: 20, first_pong_info, ..Admission::default() }
+    Admission { cid, options, payload_max: 3000, subs_max: 20, first_pong_info, ..Admission::default() }
 }
 
-fn wishes(bits: u8) -> Wishes {
+fn options_from_bits(bits: u8) -> ConnectOptions {
     let is = |bit: u8| bits & 1 << bit != 0;
-    Wishes { verbose: is(0), pedantic: is(1), echo: is(2), headers: is(3), no_responders: is(4) }
+    ConnectOptions { verbose: is(0), pedantic: is(1), echo: is(2), headers: is(3), no_responders: is(4) }
 }
 
-/// Something to send, and in how large pieces.
+/// Client ID, bytes to send and chunk size.
 type Step = (u64, Vec<u8>, usize);
 
 fn subject() -> impl Strategy<Value = String> {
@@ -60,28 +60,28 @@ fn frame() -> impl Strategy<Value = Vec<u8>> {
 fn steps() -> impl Strategy<Value = Vec<Step>> {
     let ending = prop::sample::select(vec![&b""[..], b"JUNK\r\n", b"PUB a\r\n", b"PUB a 1\r\nxyz", b"-ERR 'x'\r\n"]);
     let step = (1..=CONNS, prop::collection::vec(frame(), 1..6), 1usize..4000)
-        .prop_map(|(cid, frames, piece)| (cid, frames.concat(), piece));
+        .prop_map(|(cid, frames, chunk)| (cid, frames.concat(), chunk));
     (prop::collection::vec(step, 1..20), ending, 1..=CONNS).prop_map(|(mut steps, ending, cid)| {
         steps.push((cid, ending.to_vec(), 7));
         steps
     })
 }
 
-/// Wishes of the second CONNECT of a connection.
+/// Returns the settings applied after a repeated CONNECT.
 fn again(cid: u64) -> Admission {
-    admission(cid, wishes(0b0_1110))
+    admission(cid, options_from_bits(0b0_1110))
 }
 
-fn by_hand(steps: &[Step], bits: &[u8]) -> Vec<Vec<u8>> {
-    let mut manual = Manual::new(Settings::default(), SEED);
+fn run_manual(steps: &[Step], bits: &[u8]) -> Vec<Vec<u8>> {
+    let mut manual = ManualDriver::new(Settings::default(), SEED);
     manual.engine().install_account(0, None);
     for cid in 1..=CONNS {
-        manual.open(admission(cid, wishes(bits[cid as usize - 1])), None, b"INFO {}\r\n");
+        manual.open(admission(cid, options_from_bits(bits[cid as usize - 1])), None, b"INFO {}\r\n");
     }
     let mut seen = vec![Vec::new(); CONNS as usize];
-    for (cid, bytes, piece) in steps {
-        for piece in bytes.chunks(*piece) {
-            manual.feed(*cid, piece);
+    for (cid, bytes, chunk) in steps {
+        for chunk in bytes.chunks(*chunk) {
+            manual.feed(*cid, chunk);
             while let Some(event) = manual.engine().events().pop() {
                 if let Event::Connect { cid, .. } = event {
                     manual.readmit(again(cid));
@@ -95,7 +95,7 @@ fn by_hand(steps: &[Step], bits: &[u8]) -> Vec<Vec<u8>> {
     seen
 }
 
-/// A peer of the forwarding thread. After each step the thread is asked something, so that the step is through.
+/// A client of the forwarding thread. A synchronous call after each step ensures that the step is processed.
 struct Peer {
     stream: UnixStream,
     seen: Vec<u8>,
@@ -103,20 +103,21 @@ struct Peer {
 
 fn threaded(steps: &[Step], bits: &[u8], want: &[Vec<u8>]) -> Vec<Vec<u8>> {
     let forwarder = Forwarder::start(Settings::default(), SEED, 1).unwrap();
-    forwarder.tell(|run| run.engine().install_account(0, None));
+    forwarder.submit(|event_loop| event_loop.engine().install_account(0, None));
     let mut peers = Vec::new();
     for cid in 1..=CONNS {
         let (ours, theirs) = UnixStream::pair().unwrap();
         theirs.set_nonblocking(true).unwrap();
         ours.set_nonblocking(true).unwrap();
-        let admission = admission(cid, wishes(bits[cid as usize - 1]));
-        forwarder.tell(move |run| run.adopt(theirs.into(), None, admission, b"INFO {}\r\n", Vec::new()));
+        let admission = admission(cid, options_from_bits(bits[cid as usize - 1]));
+        forwarder
+            .submit(move |event_loop| event_loop.adopt(theirs.into(), None, admission, b"INFO {}\r\n", Vec::new()));
         peers.push(Peer { stream: ours, seen: Vec::new() });
     }
-    for (cid, bytes, piece) in steps {
+    for (cid, bytes, chunk) in steps {
         let peer = &mut peers[*cid as usize - 1];
-        for piece in bytes.chunks(*piece) {
-            if peer.stream.write_all(piece).is_err() {
+        for chunk in bytes.chunks(*chunk) {
+            if peer.stream.write_all(chunk).is_err() {
                 break;
             }
             let deadline = Instant::now() + DEADLINE;
@@ -142,25 +143,24 @@ fn read_all(peer: &mut Peer) {
     }
 }
 
-/// Nothing is in the socket any more, and what was read has been processed; or the connection is closed, and nothing is
-/// processed any more. Answers CONNECT on the way.
+/// Returns true once all input is read and processed, or the connection is closed. Handles CONNECT events meanwhile.
 fn is_drained(forwarder: &Forwarder, cid: u64, stream: &UnixStream) -> bool {
     for event in forwarder.events(100) {
         if let Event::Connect { cid, .. } = event {
-            forwarder.tell(move |run| {
-                let now_ns = run.now_ns();
-                run.engine().readmit(cid, again(cid), now_ns);
-                run.resume_cid(cid);
+            forwarder.submit(move |event_loop| {
+                let now_ns = event_loop.now_ns();
+                event_loop.engine().readmit(cid, again(cid), now_ns);
+                event_loop.resume_cid(cid);
             });
         }
     }
-    let is_open = forwarder.ask(move |run| run.engine().slot_of(cid).is_some());
+    let is_open = forwarder.call(move |event_loop| event_loop.engine().slot_of(cid).is_some());
     if is_open == Ok(true) && unread_by_peer(stream) > 0 {
         return false;
     }
-    // Answered after the batch that read the last of it.
-    let paused = forwarder.ask(move |run| {
-        let engine = run.engine();
+    // This runs after the batch that read the last input.
+    let paused = forwarder.call(move |event_loop| {
+        let engine = event_loop.engine();
         engine.slot_of(cid).and_then(|slot| engine.conn(slot)).is_some_and(|conn| conn.paused())
     });
     paused == Ok(false)
@@ -178,8 +178,8 @@ fn unread_by_peer(stream: &UnixStream) -> i32 {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, max_shrink_iters: 20, ..ProptestConfig::default() })]
     #[test]
-    fn dialogues_are_the_same(steps in steps(), bits in prop::collection::vec(0u8..32, CONNS as usize)) {
-        let manual = by_hand(&steps, &bits);
+    fn drivers_produce_identical_output(steps in steps(), bits in prop::collection::vec(0u8..32, CONNS as usize)) {
+        let manual = run_manual(&steps, &bits);
         let thread = threaded(&steps, &bits, &manual);
         for (cid, (manual, thread)) in manual.iter().zip(&thread).enumerate() {
             prop_assert_eq!(String::from_utf8_lossy(manual), String::from_utf8_lossy(thread), "connection {}", cid + 1);

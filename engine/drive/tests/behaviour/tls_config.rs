@@ -1,4 +1,4 @@
-//! Configurations that cannot be built, and the words an operator reads.
+//! Invalid TLS configurations and their error messages.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use crate::tls_kit::{der_of, pem_of, Authority};
 use natsfleet_drive::tls::{parse_pin, MinVersion, TlsConfigError, TlsServer, TlsServerSpec};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 
-fn refusal(spec: &TlsServerSpec) -> String {
+fn build_error(spec: &TlsServerSpec) -> String {
     TlsServer::build(spec).unwrap_err().to_string()
 }
 
@@ -15,87 +15,93 @@ fn pair(cert: PathBuf, key: PathBuf) -> TlsServerSpec {
 }
 
 #[test]
-fn files_that_are_missing_or_unfit_are_named() {
+fn missing_or_invalid_files_are_reported() {
     let authority = Authority::new();
     let (cert, key) = authority.server("localhost");
-    let nowhere = authority.folder.path("nope");
+    let missing_path = authority.folder.path("nope");
     let garbage = authority.folder.write("garbage", "garbage\n");
     let prefix = "error parsing X509 certificate/key pair: ";
-    let missing = format!("{prefix}open {}: no such file or directory", nowhere.display());
-    assert_eq!(refusal(&pair(nowhere.clone(), key.clone())), missing);
-    assert_eq!(refusal(&pair(cert.clone(), nowhere)), missing);
+    let missing = format!("{prefix}open {}: no such file or directory", missing_path.display());
+    assert_eq!(build_error(&pair(missing_path.clone(), key.clone())), missing);
+    assert_eq!(build_error(&pair(cert.clone(), missing_path)), missing);
     let no_certificate = format!("{prefix}tls: failed to find any PEM data in certificate input");
-    assert_eq!(refusal(&pair(garbage.clone(), key.clone())), no_certificate);
-    assert_eq!(refusal(&pair(cert.clone(), garbage)), format!("{prefix}tls: failed to find any PEM data in key input"));
+    assert_eq!(build_error(&pair(garbage.clone(), key.clone())), no_certificate);
     assert_eq!(
-        refusal(&pair(cert.clone(), cert.clone())),
+        build_error(&pair(cert.clone(), garbage)),
+        format!("{prefix}tls: failed to find any PEM data in key input")
+    );
+    assert_eq!(
+        build_error(&pair(cert.clone(), cert.clone())),
         format!("{prefix}tls: found a certificate rather than a key in the PEM for the private key")
     );
-    let folder = cert.parent().unwrap().to_path_buf();
-    assert_eq!(refusal(&pair(folder.clone(), key)), format!("{prefix}read {}: is a directory", folder.display()));
+    let directory = cert.parent().unwrap().to_path_buf();
+    assert_eq!(
+        build_error(&pair(directory.clone(), key)),
+        format!("{prefix}read {}: is a directory", directory.display())
+    );
     let encrypted = authority
         .folder
         .write("encrypted", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMAA=\n-----END ENCRYPTED PRIVATE KEY-----\n");
-    assert_eq!(refusal(&pair(cert, encrypted)), format!("{prefix}tls: failed to parse private key"));
+    assert_eq!(build_error(&pair(cert, encrypted)), format!("{prefix}tls: failed to parse private key"));
 }
 
 #[test]
-fn a_key_that_belongs_to_another_certificate_is_refused() {
+fn mismatched_key_is_rejected() {
     let authority = Authority::new();
     let (cert, key) = authority.server("a.example");
     let (_, other) = authority.server("b.example");
     assert_eq!(
-        refusal(&pair(cert.clone(), other.clone())),
+        build_error(&pair(cert.clone(), other.clone())),
         "error parsing X509 certificate/key pair: tls: private key does not match public key"
     );
     let spec = TlsServerSpec { certificates: vec![(cert.clone(), key), (cert, other)], ..TlsServerSpec::default() };
     assert_eq!(
-        refusal(&spec),
+        build_error(&spec),
         "error parsing X509 certificate/key pair 2/2: tls: private key does not match public key"
     );
 }
 
 #[test]
-fn a_certificate_that_is_not_one_is_refused() {
+fn malformed_certificate_is_rejected() {
     let authority = Authority::new();
     let (_, key) = authority.server("localhost");
     let cert = authority.folder.write("bad.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
-    assert_eq!(refusal(&pair(cert, key)), "error parsing X509 certificate/key pair: x509: malformed certificate");
+    assert_eq!(build_error(&pair(cert, key)), "error parsing X509 certificate/key pair: x509: malformed certificate");
 }
 
 #[test]
-fn roots_are_checked_even_when_nobody_is_verified() {
+fn ca_file_is_validated_without_verify() {
     let authority = Authority::new();
     let garbage = authority.folder.write("garbage", "garbage\n");
-    let nowhere = authority.folder.path("nope");
+    let missing_path = authority.folder.path("nope");
     for verify in [false, true] {
         let spec = TlsServerSpec { verify, ca_pem: Some(garbage.clone()), ..authority.spec() };
-        assert_eq!(refusal(&spec), "failed to parse root ca certificate");
-        let spec = TlsServerSpec { verify, ca_pem: Some(nowhere.clone()), ..authority.spec() };
-        assert_eq!(refusal(&spec), format!("open {}: no such file or directory", nowhere.display()));
+        assert_eq!(build_error(&spec), "failed to parse root ca certificate");
+        let spec = TlsServerSpec { verify, ca_pem: Some(missing_path.clone()), ..authority.spec() };
+        assert_eq!(build_error(&spec), format!("open {}: no such file or directory", missing_path.display()));
     }
-    assert_eq!(refusal(&TlsServerSpec::default()), "missing 'cert_file' in TLS configuration");
+    assert_eq!(build_error(&TlsServerSpec::default()), "missing 'cert_file' in TLS configuration");
 }
 
 #[test]
 fn names_of_suites_and_curves_are_checked() {
     let authority = Authority::new();
-    let suites = |name: &str| refusal(&TlsServerSpec { cipher_suites: vec![name.into()], ..authority.spec() });
+    let suites = |name: &str| build_error(&TlsServerSpec { cipher_suites: vec![name.into()], ..authority.spec() });
     assert_eq!(suites("FOO"), "unrecognized cipher FOO");
     assert_eq!(
         suites("TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA"),
-        "cipher suite TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA is not supported: wanted an ECDHE suite with AES-GCM or \
+        "cipher suite TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA is not supported: use an ECDHE suite with AES-GCM or \
          CHACHA20-POLY1305, or a TLS 1.3 suite"
     );
     let curves = |name: &str| {
         let curves = vec!["X25519".into(), name.into()];
-        refusal(&TlsServerSpec { curves, ..authority.spec() })
+        build_error(&TlsServerSpec { curves, ..authority.spec() })
     };
     assert_eq!(curves("P256"), "unrecognized curve preference P256");
     for name in ["X25519MLKEM768", "SecP256r1MLKEM768", "SecP384r1MLKEM1024", "CurveP521"] {
         assert_eq!(
             curves(name),
-            format!("curve preference {name} is not supported: wanted X25519, CurveP256 or CurveP384")
+            format!("curve preference {name} is not supported: use X25519, CurveP256 or CurveP384")
         );
     }
 }
@@ -113,7 +119,7 @@ fn versions_and_pins_are_checked() {
 }
 
 #[test]
-fn ed25519_and_p384_keys_serve() {
+fn ed25519_and_p384_keys_are_supported() {
     let authority = Authority::new();
     for algorithm in [&rcgen::PKCS_ED25519, &rcgen::PKCS_ECDSA_P384_SHA384] {
         let key = KeyPair::generate_for(algorithm).unwrap();
@@ -143,7 +149,7 @@ fn sequence(content: &[u8]) -> Vec<u8> {
     der
 }
 
-/// The certificate without version and extensions, as `openssl x509 -req` makes them. Nobody checks its signature here.
+/// Strips the version and extensions, as `openssl x509 -req` does. The test does not verify the signature.
 fn version_1(der: &[u8]) -> Vec<u8> {
     let (_, outer, _) = element(der);
     let (_, mut fields, signature) = element(outer);
@@ -159,14 +165,14 @@ fn version_1(der: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn certificates_of_version_1_serve_with_their_own_key_only() {
+fn v1_certificate_requires_matching_key() {
     let authority = Authority::new();
     let (modern, key) = authority.server("localhost");
     let cert = authority.folder.write("v1.pem", &pem_of(&version_1(&der_of(&modern))));
     assert!(TlsServer::build(&pair(cert.clone(), key)).is_ok());
     let (_, other) = authority.server("elsewhere");
     assert_eq!(
-        refusal(&pair(cert, other)),
+        build_error(&pair(cert, other)),
         "error parsing X509 certificate/key pair: tls: private key does not match public key"
     );
 }

@@ -1,4 +1,4 @@
-//! Peers that are not TLS clients, broken ones, and ones that mean harm: no panic, no unbounded memory.
+//! Non-TLS, broken and malicious peers cause neither panics nor unbounded memory use.
 
 use crate::tls_kit::*;
 use natsfleet_drive::tls::{TlsError, TlsServer, TlsServerSpec, TlsSession, HANDSHAKE_BYTES_MAX};
@@ -11,43 +11,43 @@ fn both_versions() -> [ClientSpec; 2] {
     [ClientSpec::new(&TLS12), ClientSpec::new(&TLS13)]
 }
 
-fn fresh(authority: &Authority) -> TlsSession {
+fn new_session(authority: &Authority) -> TlsSession {
     TlsServer::build(&authority.spec()).unwrap().accept().unwrap()
 }
 
 #[test]
-fn a_peer_that_speaks_something_else_is_told_apart_at_once() {
+fn non_tls_peer_is_detected_immediately() {
     let authority = Authority::new();
     for garbage in
         [&b"C"[..], b"CONNECT {}\r\n", b"GET / HTTP/1.1\r\n\r\n", b"\x16\x50\x01", b"\x17\x03\x03\x00\x01\x00"]
     {
-        let mut session = fresh(&authority);
+        let mut session = new_session(&authority);
         let error = session.receive(garbage).unwrap_err();
         assert!(error.is_not_tls(), "{garbage:?}");
         assert_eq!(error.to_string(), "tls: first record does not look like a TLS handshake");
-        assert!(!session.has_output(), "not even an alert");
+        assert!(!session.has_output(), "no alert should be sent");
         assert_eq!(session.receive(b"more"), Err(error));
     }
-    assert!(fresh(&authority).receive(b"\x16").is_ok());
-    assert!(fresh(&authority).receive(b"").is_ok());
+    assert!(new_session(&authority).receive(b"\x16").is_ok());
+    assert!(new_session(&authority).receive(b"").is_ok());
 }
 
 #[test]
-fn oversized_records_are_refused_with_an_alert() {
+fn oversized_record_is_rejected_with_alert() {
     let authority = Authority::new();
-    let mut session = fresh(&authority);
+    let mut session = new_session(&authority);
     let error = session.receive(b"\x16\x03\x01\xff\xff").unwrap_err();
     assert_eq!(error.to_string(), "tls: oversized record received");
-    assert_eq!(session_output(&mut session)[0], 21, "an alert");
+    assert_eq!(session_output(&mut session)[0], 21, "expected an alert");
     let (_, mut session) = connected(&authority, &authority.spec(), &ClientSpec::new(&TLS13)).unwrap();
     let error = session.receive(b"\x17\x03\x03\xff\xff").unwrap_err();
     assert_eq!(error.to_string(), "tls: oversized record received");
 }
 
 #[test]
-fn an_endless_handshake_message_is_cut_off() {
+fn oversized_handshake_message_is_rejected() {
     let authority = Authority::new();
-    let mut session = fresh(&authority);
+    let mut session = new_session(&authority);
     let mut record = vec![22, 3, 1, 0x40, 0];
     record.extend_from_slice(&[1, 0xff, 0xff, 0xff]);
     record.resize(5 + 16_384, 0);
@@ -60,7 +60,7 @@ fn an_endless_handshake_message_is_cut_off() {
 }
 
 #[test]
-fn tampered_records_end_the_session_and_keep_what_came_before() {
+fn tampered_record_ends_session_and_keeps_earlier_data() {
     let authority = Authority::new();
     for client in both_versions() {
         let (mut client, mut session) = connected(&authority, &authority.spec(), &client).unwrap();
@@ -79,9 +79,9 @@ fn tampered_records_end_the_session_and_keep_what_came_before() {
 }
 
 #[test]
-fn alerts_of_the_peer_are_named() {
+fn peer_alert_is_reported_by_name() {
     let authority = Authority::new();
-    let mut session = fresh(&authority);
+    let mut session = new_session(&authority);
     let error = session.receive(&[21, 3, 1, 0, 2, 2, 42]).unwrap_err();
     assert_eq!(error.to_string(), "remote error: tls: bad certificate");
 }
@@ -124,49 +124,49 @@ fn raw_peer(versions: &'static [&'static rustls::SupportedProtocolVersion]) -> (
     (RawPeer::take_over(client), session)
 }
 
-fn plain_of(session: &mut TlsSession, mut wire: Vec<u8>) -> Result<Vec<u8>, TlsError> {
+fn decrypt(session: &mut TlsSession, mut wire: Vec<u8>) -> Result<Vec<u8>, TlsError> {
     let mut plain = Vec::new();
     session.decrypt(&mut wire, &mut plain).map(|()| plain)
 }
 
-/// Sends something, as a forwarding thread may at any moment.
-fn speak(session: &mut TlsSession) -> Result<(), TlsError> {
+/// Sends data, which a forwarding thread may do at any time.
+fn send_ping(session: &mut TlsSession) -> Result<(), TlsError> {
     session.encrypt(b"PING\r\n", &mut Vec::new())
 }
 
 #[test]
-fn a_key_update_in_pieces_may_be_waited_for_while_we_speak() {
+fn writes_succeed_during_fragmented_key_update() {
     let (mut peer, mut session) = raw_peer(&TLS13);
     let key_update = [24, 0, 0, 1, 0];
     for (at, byte) in key_update.iter().enumerate() {
         let wire = peer.record(HANDSHAKE, &[*byte]);
         let (front, back) = wire.split_at(7);
-        assert_eq!(plain_of(&mut session, front.to_vec()).unwrap(), b"");
-        speak(&mut session).unwrap();
-        assert_eq!(plain_of(&mut session, back.to_vec()).unwrap(), b"", "piece {at}");
-        speak(&mut session).unwrap();
+        assert_eq!(decrypt(&mut session, front.to_vec()).unwrap(), b"");
+        send_ping(&mut session).unwrap();
+        assert_eq!(decrypt(&mut session, back.to_vec()).unwrap(), b"", "piece {at}");
+        send_ping(&mut session).unwrap();
     }
     assert_eq!(session.buffered_bytes(), 0);
 }
 
 #[test]
-fn data_between_the_pieces_of_a_message_ends_the_session() {
+fn data_inside_fragmented_message_ends_session() {
     let (mut peer, mut session) = raw_peer(&TLS13);
-    assert_eq!(plain_of(&mut session, peer.record(HANDSHAKE, &[24, 0])).unwrap(), b"");
-    plain_of(&mut session, peer.record(DATA, b"PUB x 0")).unwrap_err();
+    assert_eq!(decrypt(&mut session, peer.record(HANDSHAKE, &[24, 0])).unwrap(), b"");
+    decrypt(&mut session, peer.record(DATA, b"PUB x 0")).unwrap_err();
     session.close_notify();
-    assert_eq!(speak(&mut session), Err(TlsError::NotOpen));
+    assert_eq!(send_ping(&mut session), Err(TlsError::NotOpen));
 }
 
 #[test]
-fn an_endless_message_behind_the_handshake_is_cut_off() {
+fn oversized_post_handshake_message_is_rejected() {
     for versions in [&TLS12, &TLS13] {
         let (mut peer, mut session) = raw_peer(versions);
         let mut sent = 0;
         let mut wire = peer.record(HANDSHAKE, &[24, 0, 0xff, 0x00, 0]);
-        while plain_of(&mut session, wire).is_ok() {
+        while decrypt(&mut session, wire).is_ok() {
             assert!(session.buffered_bytes() < 4 * HANDSHAKE_BYTES_MAX);
-            speak(&mut session).unwrap();
+            send_ping(&mut session).unwrap();
             wire = peer.record(HANDSHAKE, &[0; 1_000]);
             sent += wire.len();
             assert!(sent < 2 * HANDSHAKE_BYTES_MAX);
@@ -176,11 +176,11 @@ fn an_endless_message_behind_the_handshake_is_cut_off() {
 }
 
 #[test]
-fn tiny_pieces_of_a_message_stay_within_the_bound() {
+fn tiny_fragments_stay_within_buffer_limit() {
     let (mut peer, mut session) = raw_peer(&TLS13);
-    assert!(plain_of(&mut session, peer.record(HANDSHAKE, &[24, 0, 0xff, 0x00])).is_ok());
+    assert!(decrypt(&mut session, peer.record(HANDSHAKE, &[24, 0, 0xff, 0x00])).is_ok());
     let mut records = 0;
-    while plain_of(&mut session, peer.record(HANDSHAKE, &[0])).is_ok() {
+    while decrypt(&mut session, peer.record(HANDSHAKE, &[0])).is_ok() {
         assert!(session.buffered_bytes() < 4 * HANDSHAKE_BYTES_MAX);
         records += 1;
         assert!(records < HANDSHAKE_BYTES_MAX);
@@ -194,27 +194,27 @@ fn renegotiation_is_declined_then_ends_the_session() {
     hello.extend_from_slice(&[7; 32]);
     hello.extend_from_slice(&[0, 0, 2, 0xc0, 0x2b, 1, 0]);
     assert_eq!(hello.len(), 45);
-    assert_eq!(plain_of(&mut session, peer.record(HANDSHAKE, &hello)).unwrap(), b"");
+    assert_eq!(decrypt(&mut session, peer.record(HANDSHAKE, &hello)).unwrap(), b"");
     assert_eq!(session_output(&mut session)[0], ALERT, "no renegotiation");
-    assert_eq!(plain_of(&mut session, peer.record(DATA, b"still here")).unwrap(), b"still here");
-    let outcome = (0..8).find_map(|_| plain_of(&mut session, peer.record(HANDSHAKE, &hello)).err());
-    assert!(outcome.is_some(), "asked again and again");
+    assert_eq!(decrypt(&mut session, peer.record(DATA, b"still here")).unwrap(), b"still here");
+    let outcome = (0..8).find_map(|_| decrypt(&mut session, peer.record(HANDSHAKE, &hello)).err());
+    assert!(outcome.is_some(), "repeated renegotiation should fail");
 }
 
 #[test]
-fn floods_of_records_without_content_end_the_session() {
+fn empty_record_flood_ends_session() {
     for versions in [&TLS12, &TLS13] {
         for (content, payload) in [(DATA, &[][..]), (ALERT, &[1, 90][..]), (HANDSHAKE, &[24, 0, 0, 1, 1][..])] {
             let (mut peer, mut session) = raw_peer(versions);
-            let refused = (0..200).any(|_| plain_of(&mut session, peer.record(content, payload)).is_err());
-            assert!(refused, "content {content}");
+            let rejected = (0..200).any(|_| decrypt(&mut session, peer.record(content, payload)).is_err());
+            assert!(rejected, "content {content}");
             assert!(session.buffered_bytes() < 64 * 1024);
         }
     }
 }
 
 #[test]
-fn random_records_and_cuts_never_panic() {
+fn random_fragmented_records_never_panic() {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move |below: usize| {
         state ^= state << 13;
@@ -240,12 +240,12 @@ fn random_records_and_cuts_never_panic() {
         }
         let mut rest = &mut wire[..];
         while !rest.is_empty() {
-            let most = [1, 7, 100, 40_000][random(4)];
-            let take = 1 + random(rest.len().min(most));
+            let limit = [1, 7, 100, 40_000][random(4)];
+            let take = 1 + random(rest.len().min(limit));
             let (front, back) = rest.split_at_mut(take);
             rest = back;
             let failed = session.decrypt(front, &mut Vec::new()).is_err();
-            let _ = speak(&mut session);
+            let _ = send_ping(&mut session);
             if failed || random(50) == 0 {
                 session.close_notify();
             }

@@ -1,4 +1,4 @@
-//! Certificates on disk and a client in memory, for the tests of TLS.
+//! TLS test support: certificates on disk and an in-memory client.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -14,10 +14,10 @@ use rustls::{ClientConfig, ConnectionTrafficSecrets, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// A folder of its own, removed with the value.
-pub struct Folder(PathBuf);
+/// A temporary directory that is removed on drop.
+pub struct TempDir(PathBuf);
 
-impl Folder {
+impl TempDir {
     pub fn new() -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let name = format!("natsfleet-tls-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
@@ -37,25 +37,25 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
-/// An authority with its certificate at `ca.pem`, and leaves it issued.
+/// A test CA, with its certificate at `ca.pem`.
 pub struct Authority {
-    pub folder: Folder,
+    pub folder: TempDir,
     pub ca_pem: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Certificate and key of a leaf, as paths.
+/// Paths of a leaf certificate and its key.
 pub type Pair = (PathBuf, PathBuf);
 
 impl Authority {
     pub fn new() -> Self {
-        let folder = Folder::new();
+        let folder = TempDir::new();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -96,17 +96,18 @@ pub fn der_of(path: &Path) -> CertificateDer<'static> {
 pub fn pem_of(der: &[u8]) -> String {
     const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
-    for three in der.chunks(3) {
-        let bits = three.iter().chain([0, 0].iter()).take(3).fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
-        for place in 0..4 {
-            let digit = if place <= three.len() { char::from(DIGITS[bits >> (18 - 6 * place) & 63]) } else { '=' };
+    for group in der.chunks(3) {
+        let bits = group.iter().chain([0, 0].iter()).take(3).fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
+        for position in 0..4 {
+            let digit =
+                if position <= group.len() { char::from(DIGITS[bits >> (18 - 6 * position) & 63]) } else { '=' };
             text.push(digit);
         }
     }
     text + "\n-----END CERTIFICATE-----\n"
 }
 
-/// What a test's client is like.
+/// Configuration of a test client.
 #[derive(Clone)]
 pub struct ClientSpec {
     pub versions: &'static [&'static rustls::SupportedProtocolVersion],
@@ -146,7 +147,7 @@ impl ClientSpec {
     }
 }
 
-/// What the client wants on the wire.
+/// Takes the client's pending ciphertext.
 pub fn client_output(client: &mut ClientConnection) -> Vec<u8> {
     let mut wire = Vec::new();
     while client.wants_write() {
@@ -155,7 +156,7 @@ pub fn client_output(client: &mut ClientConnection) -> Vec<u8> {
     wire
 }
 
-/// Hands ciphertext to the client and returns the plaintext it makes of it.
+/// Feeds ciphertext to the client and returns the plaintext.
 pub fn client_input(client: &mut ClientConnection, mut wire: &[u8]) -> Result<Vec<u8>, rustls::Error> {
     let mut plain = Vec::new();
     while !wire.is_empty() {
@@ -168,14 +169,14 @@ pub fn client_input(client: &mut ClientConnection, mut wire: &[u8]) -> Result<Ve
     Ok(plain)
 }
 
-/// The session's output.
+/// Takes the session's pending ciphertext.
 pub fn session_output(session: &mut TlsSession) -> Vec<u8> {
     let mut wire = Vec::new();
     session.take_output(&mut wire);
     wire
 }
 
-/// Passes flights back and forth until neither side has anything to say.
+/// Exchanges handshake messages until the client has no more output.
 pub fn handshake(client: &mut ClientConnection, session: &mut TlsSession) -> Result<(), TlsError> {
     loop {
         let hello = client_output(client);
@@ -190,7 +191,7 @@ pub fn handshake(client: &mut ClientConnection, session: &mut TlsSession) -> Res
     }
 }
 
-/// A client and a session that shook hands.
+/// Returns a client and a server session after their handshake.
 pub fn connected(
     authority: &Authority,
     spec: &TlsServerSpec,
@@ -202,7 +203,7 @@ pub fn connected(
     Ok((client, session))
 }
 
-/// Lets the client encrypt `data`, one record per `record` bytes.
+/// Encrypts `data` on the client, in records of `record` bytes.
 pub fn client_encrypts(client: &mut ClientConnection, data: &[u8], record: usize) -> Vec<u8> {
     for piece in data.chunks(record) {
         client.writer().write_all(piece).unwrap();
@@ -210,12 +211,12 @@ pub fn client_encrypts(client: &mut ClientConnection, data: &[u8], record: usize
     client_output(client)
 }
 
-/// Bytes that are not all alike.
+/// Returns non-uniform test data.
 pub fn pattern(bytes: usize) -> Vec<u8> {
     (0..bytes).map(|i| (i * 7 + i / 251) as u8).collect()
 }
 
-/// A client that went over to sealing its records by hand, to send what no library would.
+/// A client that encrypts records directly, to send input that a TLS library would not produce.
 pub struct RawPeer {
     key: LessSafeKey,
     iv: [u8; 12],
@@ -228,13 +229,13 @@ impl RawPeer {
         let tls13 = client.protocol_version() == Some(rustls::ProtocolVersion::TLSv1_3);
         let (sequence, secrets) = client.dangerous_extract_secrets().unwrap().tx;
         let ConnectionTrafficSecrets::Aes128Gcm { key, iv } = secrets else {
-            panic!("these tests agree on AES-128-GCM");
+            panic!("expected AES-128-GCM");
         };
         let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, key.as_ref()).unwrap());
         Self { key, iv: iv.as_ref().try_into().unwrap(), sequence, tls13 }
     }
 
-    /// One protected record of `content` type.
+    /// Builds an encrypted record of type `content`.
     pub fn record(&mut self, content: u8, payload: &[u8]) -> Vec<u8> {
         let sequence = self.sequence.to_be_bytes();
         self.sequence += 1;

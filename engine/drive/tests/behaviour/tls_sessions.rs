@@ -1,4 +1,4 @@
-//! Sessions against a rustls client in memory: handshakes, and data both ways.
+//! Handshakes and data transfer against an in-memory rustls client.
 
 use crate::tls_kit::*;
 use natsfleet_drive::tls::{encrypt_batch, parse_pin, spki_sha256, MinVersion, TlsError, TlsServer, TlsServerSpec};
@@ -10,7 +10,7 @@ fn both_versions() -> [ClientSpec; 2] {
 }
 
 #[test]
-fn handshake_names_version_and_suite_as_nats_server_does() {
+fn version_and_suite_names_match_nats_server() {
     let authority = Authority::new();
     let (_, session) = connected(&authority, &authority.spec(), &ClientSpec::new(&TLS13)).unwrap();
     assert!(!session.is_handshaking());
@@ -21,7 +21,7 @@ fn handshake_names_version_and_suite_as_nats_server_does() {
 }
 
 #[test]
-fn data_arrives_whole_however_the_wire_is_cut() {
+fn fragmented_input_is_reassembled() {
     let authority = Authority::new();
     for client in both_versions() {
         for (record, read) in [(16_384, 65_536), (16_384, 1_000), (700, 4_096), (16, 65_536), (90, 1)] {
@@ -29,8 +29,8 @@ fn data_arrives_whole_however_the_wire_is_cut() {
             let data = pattern(if read == 1 { 2_000 } else { 150_000 });
             let mut wire = client_encrypts(&mut client, &data, record);
             let mut plain = Vec::new();
-            for piece in wire.chunks_mut(read) {
-                session.decrypt(piece, &mut plain).unwrap();
+            for chunk in wire.chunks_mut(read) {
+                session.decrypt(chunk, &mut plain).unwrap();
             }
             assert!(plain == data, "records of {record}, reads of {read}");
             assert_eq!(session.buffered_bytes(), 0, "an idle session owns no buffer");
@@ -55,36 +55,36 @@ fn session_data_reaches_the_client() {
 }
 
 #[test]
-fn a_caller_with_too_little_room_is_told_how_much_it_takes() {
+fn short_buffer_reports_required_size() {
     let authority = Authority::new();
     for client in both_versions() {
         let (mut client, mut session) = connected(&authority, &authority.spec(), &client).unwrap();
         let data = pattern(40_000);
-        let mut room = vec![0; session.wire_bytes(data.len())];
-        let Err(TlsError::OutputTooSmall { need }) = session.encrypt_into(&data, &mut room[..40_000]) else {
+        let mut buffer = vec![0; session.wire_bytes(data.len())];
+        let Err(TlsError::OutputTooSmall { need }) = session.encrypt_into(&data, &mut buffer[..40_000]) else {
             panic!("40,000 bytes cannot hold the records");
         };
-        assert!(need > 40_000 && need <= room.len());
-        let written = session.encrypt_into(&data, &mut room[..need]).unwrap();
-        assert_eq!(client_input(&mut client, &room[..written]).unwrap(), data);
+        assert!(need > 40_000 && need <= buffer.len());
+        let written = session.encrypt_into(&data, &mut buffer[..need]).unwrap();
+        assert_eq!(client_input(&mut client, &buffer[..written]).unwrap(), data);
     }
 }
 
 #[test]
-fn a_batch_fills_records() {
+fn batch_fills_records() {
     let authority = Authority::new();
     let (mut client, mut session) = connected(&authority, &authority.spec(), &ClientSpec::new(&TLS13)).unwrap();
     let data = pattern(100_000);
-    let pieces = [&data[..10], &data[10..40], &data[40..65_600], &data[65_600..65_602], &data[65_602..]];
+    let chunks = [&data[..10], &data[10..40], &data[40..65_600], &data[65_600..65_602], &data[65_602..]];
     let (mut staging, mut wire) = (Vec::new(), Vec::new());
-    encrypt_batch(&mut session, pieces, &mut staging, &mut wire).unwrap();
+    encrypt_batch(&mut session, chunks, &mut staging, &mut wire).unwrap();
     assert_eq!(wire.len(), data.len() + data.len().div_ceil(16_384) * 22, "seven records");
     assert!(client_input(&mut client, &wire).unwrap() == data);
     assert!(staging.is_empty());
 }
 
 #[test]
-fn data_right_behind_the_handshake_is_not_lost() {
+fn data_sent_with_handshake_is_kept() {
     let authority = Authority::new();
     let mut session = TlsServer::build(&authority.spec()).unwrap().accept().unwrap();
     let mut client = ClientSpec::new(&TLS13).connect(&authority.ca_pem);
@@ -98,7 +98,7 @@ fn data_right_behind_the_handshake_is_not_lost() {
 }
 
 #[test]
-fn second_session_is_resumed_and_remembers_the_certificate() {
+fn resumed_session_keeps_peer_certificate() {
     let authority = Authority::new();
     let identity = authority.client("alice");
     let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
@@ -106,22 +106,22 @@ fn second_session_is_resumed_and_remembers_the_certificate() {
     for versions in [&TLS12, &TLS13] {
         let config =
             ClientSpec { identity: Some(identity.clone()), ..ClientSpec::new(versions) }.config(&authority.ca_pem);
-        for wanted in [HandshakeKind::Full, HandshakeKind::Resumed] {
+        for expected in [HandshakeKind::Full, HandshakeKind::Resumed] {
             let mut client = rustls::ClientConnection::new(config.clone(), "localhost".try_into().unwrap()).unwrap();
             let mut session = server.accept().unwrap();
             handshake(&mut client, &mut session).unwrap();
-            assert_eq!(client.handshake_kind(), Some(wanted));
-            assert_eq!(session.is_resumed(), wanted == HandshakeKind::Resumed);
+            assert_eq!(client.handshake_kind(), Some(expected));
+            assert_eq!(session.is_resumed(), expected == HandshakeKind::Resumed);
             assert_eq!(session.peer_certificate_der().as_deref(), Some(der_of(&identity.0).as_ref()));
         }
     }
 }
 
 #[test]
-fn verify_demands_a_certificate_that_the_roots_vouch_for() {
+fn verify_requires_trusted_certificate() {
     let authority = Authority::new();
-    let elsewhere = Authority::new();
-    let stranger = elsewhere.client("mallory");
+    let other_ca = Authority::new();
+    let stranger = other_ca.client("mallory");
     let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
     for client in both_versions() {
         let error = connected(&authority, &spec, &client).unwrap_err();
@@ -142,7 +142,7 @@ fn verify_demands_a_certificate_that_the_roots_vouch_for() {
 }
 
 #[test]
-fn peer_is_told_why_it_was_refused() {
+fn rejected_peer_receives_alert() {
     let authority = Authority::new();
     let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
     let mut session = TlsServer::build(&spec).unwrap().accept().unwrap();
@@ -178,7 +178,7 @@ fn only_pinned_keys_pass() {
 }
 
 #[test]
-fn data_from_a_peer_that_is_not_pinned_is_withheld() {
+fn data_from_unpinned_peer_is_discarded() {
     let authority = Authority::new();
     let spec = TlsServerSpec { pinned_sha256: vec![[7; 32]], ..authority.spec() };
     let mut session = TlsServer::build(&spec).unwrap().accept().unwrap();
@@ -193,7 +193,7 @@ fn data_from_a_peer_that_is_not_pinned_is_withheld() {
 }
 
 #[test]
-fn minimum_version_refuses_older_clients() {
+fn minimum_version_rejects_older_clients() {
     let authority = Authority::new();
     let spec = TlsServerSpec { min_version: MinVersion::Tls13, ..authority.spec() };
     assert!(connected(&authority, &spec, &ClientSpec::new(&TLS13)).is_ok());
@@ -226,7 +226,7 @@ fn curves_restrict_key_exchange() {
 }
 
 #[test]
-fn the_first_certificate_that_fits_is_shown() {
+fn first_matching_certificate_is_selected() {
     let authority = Authority::new();
     let ed25519 = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
     let certificates = vec![
@@ -246,12 +246,12 @@ fn the_first_certificate_that_fits_is_shown() {
         let mut client = stranger.connect(&authority.ca_pem);
         session.receive(&client_output(&mut client)).unwrap();
         let seen = client_input(&mut client, &session_output(&mut session)).unwrap_err();
-        assert!(format!("{seen:?}").contains("a.example"), "shown the first, refused by the client: {seen:?}");
+        assert!(format!("{seen:?}").contains("a.example"), "client should reject the fallback certificate: {seen:?}");
     }
 }
 
 #[test]
-fn closing_is_seen_on_both_sides() {
+fn close_notify_works_in_both_directions() {
     let authority = Authority::new();
     for client in both_versions() {
         let (mut client, mut session) = connected(&authority, &authority.spec(), &client).unwrap();
@@ -277,7 +277,7 @@ fn closing_is_seen_on_both_sides() {
 }
 
 #[test]
-fn key_updates_of_the_peer_are_followed_and_answered() {
+fn peer_key_updates_are_handled() {
     let authority = Authority::new();
     let (mut client, mut session) = connected(&authority, &authority.spec(), &ClientSpec::new(&TLS13)).unwrap();
     for round in 0..5 {
@@ -286,9 +286,9 @@ fn key_updates_of_the_peer_are_followed_and_answered() {
         let mut plain = Vec::new();
         session.decrypt(&mut wire, &mut plain).unwrap();
         assert_eq!(plain, b"after", "round {round}");
-        let mut answer = Vec::new();
-        session.encrypt(b"reply", &mut answer).unwrap();
-        assert_eq!(client_input(&mut client, &answer).unwrap(), b"reply");
+        let mut response = Vec::new();
+        session.encrypt(b"reply", &mut response).unwrap();
+        assert_eq!(client_input(&mut client, &response).unwrap(), b"reply");
     }
 }
 

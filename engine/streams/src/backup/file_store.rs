@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{push_entry, varint};
+use super::{push_entry, read_varint};
 use crate::entry::Reader;
 use crate::store::Message;
 
@@ -53,19 +53,19 @@ impl SequenceSet {
     }
 }
 
-/// What `index.db` says is live.
+/// The live sequences according to `index.db`.
 #[derive(Debug, Default)]
 struct Index {
     last_seq: u64,
-    /// The last sequence of each block, by its first.
+    /// Maps each block's first sequence to its last.
     blocks: BTreeMap<u64, u64>,
     deleted: SequenceSet,
 }
 
-fn varints<const N: usize>(rest: &mut Reader<'_>) -> Option<[u64; N]> {
+fn read_varints<const N: usize>(rest: &mut Reader<'_>) -> Option<[u64; N]> {
     let mut numbers = [0; N];
     for number in &mut numbers {
-        *number = varint(&mut rest.0)?;
+        *number = read_varint(&mut rest.0)?;
     }
     Some(numbers)
 }
@@ -74,22 +74,22 @@ impl Index {
     fn read(rest: &mut Reader<'_>) -> Option<Self> {
         rest.u8().filter(|magic| *magic == INDEX_MAGIC)?;
         let version = rest.u8().filter(|version| INDEX_VERSIONS.contains(version))?;
-        let [_messages, _bytes, _first_seq, _first_time, last_seq, _last_time, subjects] = varints(rest)?;
+        let [_messages, _bytes, _first_seq, _first_time, last_seq, _last_time, subjects] = read_varints(rest)?;
         for _ in 0..subjects {
-            let [length] = varints(rest)?;
+            let [length] = read_varints(rest)?;
             rest.bytes(length as usize)?;
-            let [total, _first_block] = varints(rest)?;
+            let [total, _first_block] = read_varints(rest)?;
             if total > 1 || version >= 4 {
-                let [_last_block] = varints(rest)?;
+                let [_last_block] = read_varints(rest)?;
             }
         }
         let mut index = Self { last_seq, ..Self::default() };
-        let [blocks] = varints(rest)?;
+        let [blocks] = read_varints(rest)?;
         for _ in 0..blocks {
-            let [_number, _bytes, first, _first_time, last, _last_time, deleted] = varints(rest)?;
+            let [_number, _bytes, first, _first_time, last, _last_time, deleted] = read_varints(rest)?;
             // Versions 2 and 3 each added a counter.
             for _ in 1..version.min(3) {
-                varints::<1>(rest)?;
+                read_varints::<1>(rest)?;
             }
             if deleted > 0 {
                 index.deleted.read(rest)?;
@@ -106,8 +106,8 @@ impl Index {
     }
 }
 
-/// The next record. Its sequence still has the flags, and a flagged record has no content.
-fn record<'a>(block: &mut Reader<'a>) -> Option<Message<'a>> {
+/// Reads the next record. The sequence keeps its flag bits, and a flagged record has no content.
+fn read_record<'a>(block: &mut Reader<'a>) -> Option<Message<'a>> {
     let length = block.u32()?;
     let mut body = Reader(block.bytes(((length & !HAS_HEADERS) as usize).checked_sub(LENGTH_BYTES + CHECKSUM_BYTES)?)?);
     block.bytes(CHECKSUM_BYTES)?;
@@ -123,7 +123,7 @@ fn record<'a>(block: &mut Reader<'a>) -> Option<Message<'a>> {
 fn for_each_record(block: &[u8], mut visit: impl FnMut(&Message<'_>)) -> Result<(), Malformed> {
     let mut rest = Reader(block);
     while !rest.0.is_empty() {
-        visit(&record(&mut rest).ok_or(Malformed("a message block is corrupt"))?);
+        visit(&read_record(&mut rest).ok_or(Malformed("a message block is corrupt"))?);
     }
     Ok(())
 }
@@ -149,15 +149,16 @@ impl FileStoreReader {
         for_each_record(block, |message| {
             let seq = message.seq & !(ERASED | TOMBSTONE);
             self.scanned_to = self.scanned_to.max(seq);
-            // A truncated stream uses a sequence again after its tombstone.
+            // A truncated stream can reuse a sequence after its tombstone.
             self.tombstones.set(seq, message.seq != seq);
         })
     }
 
-    /// Takes `index.db`, after the first pass.
+    /// Reads `index.db`. Call after the first pass.
     pub fn read_index(&mut self, file: &[u8]) -> Result<(), Malformed> {
         let index = Index::read(&mut Reader(file)).ok_or(Malformed("index.db is corrupt or of an unknown version"))?;
-        // Under writes the index is newer than the blocks, and would drop the old value of a key whose new one is missing.
+        // Ignore an index that concurrent writes made newer than the blocks: it would drop the old value of a key whose
+        // new value is missing.
         self.index = (index.last_seq <= self.scanned_to).then_some(index);
         Ok(())
     }

@@ -33,7 +33,7 @@ pub(crate) fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
     [subject, headers, payload].into_iter().for_each(|part| out.extend_from_slice(part));
 }
 
-fn varint(rest: &mut &[u8]) -> Option<u64> {
+fn read_varint(rest: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (&byte, after) = rest.split_first()?;
@@ -46,11 +46,12 @@ fn varint(rest: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// The first entry, and what comes behind it. None when it is not there as a whole.
-fn entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
-    let subject = varint(&mut rest)? as usize;
-    let time = varint(&mut rest)?;
-    let (seq, headers, payload) = (varint(&mut rest)?, varint(&mut rest)? as usize, varint(&mut rest)? as usize);
+/// Splits off the first entry. Returns `None` if it is incomplete.
+fn parse_entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
+    let subject = read_varint(&mut rest)? as usize;
+    let time = read_varint(&mut rest)?;
+    let (seq, headers, payload) =
+        (read_varint(&mut rest)?, read_varint(&mut rest)? as usize, read_varint(&mut rest)? as usize);
     let time_ns = (time >> 1) as i64 ^ -((time & 1) as i64);
     let (subject, rest) = rest.split_at_checked(subject)?;
     let (headers, rest) = rest.split_at_checked(headers)?;
@@ -60,7 +61,7 @@ fn entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
 
 /// The first entry if it is a complete message. The end marker has sequence 0.
 pub(crate) fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
-    entry(entries).filter(|(message, _)| message.seq > 0)
+    parse_entry(entries).filter(|(message, _)| message.seq > 0)
 }
 
 /// Describes the complete messages at the front of a buffer.
@@ -109,9 +110,9 @@ fn is_deliverable(message: &Message<'_>) -> bool {
 /// "NAME FILTER" and the origin's sequence, from `Nats-Stream-Source`.
 fn source_of(headers: &[u8]) -> Option<(String, u64)> {
     let (_, value) = fields(headers).find(|(name, _)| *name == b"Nats-Stream-Source")?;
-    let mut words = std::str::from_utf8(value).ok()?.split(' ');
-    let (name, seq) = (words.next()?, words.next()?.parse().ok()?);
-    Some((format!("{name} {}", words.next().unwrap_or(">")), seq))
+    let mut tokens = std::str::from_utf8(value).ok()?.split(' ');
+    let (name, seq) = (tokens.next()?, tokens.next()?.parse().ok()?);
+    Some((format!("{name} {}", tokens.next().unwrap_or(">")), seq))
 }
 
 /// One side of a merge join.
@@ -146,13 +147,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_are_read_as_they_were_written() {
+    fn entries_round_trip() {
         let message =
             Message { seq: 300, time_ns: -5, subject: b"a.b", headers: b"NATS/1.0\r\n\r\n", payload: b"hello" };
         let mut archive = Vec::new();
         push_entry(&mut archive, &message);
         archive.push(0);
-        assert_eq!(entry(&archive), Some((message, &[0][..])));
-        assert!((0..archive.len() - 1).all(|end| entry(&archive[..end]).is_none()));
+        assert_eq!(parse_entry(&archive), Some((message, &[0][..])));
+        assert!((0..archive.len() - 1).all(|end| parse_entry(&archive[..end]).is_none()));
     }
 }

@@ -1,19 +1,19 @@
-//! Acknowledgements: where they are sent, and what they say.
+//! Ack subjects and ack payloads.
 
 use std::io::Write;
 
 use crate::times::parse_duration;
 
-/// What an acknowledgement is about.
+/// The delivery that an ack subject identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Token<'a> {
+pub(crate) struct AckSubject<'a> {
     /// The consumer's name.
     pub(crate) consumer: &'a [u8],
     pub(crate) seq: u64,
     pub(crate) consumer_seq: u64,
 }
 
-impl<'a> Token<'a> {
+impl<'a> AckSubject<'a> {
     /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<seq>.<consumer seq>.<time>.<pending>`, or the form with domain and
     /// account before the stream.
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
@@ -27,43 +27,43 @@ impl<'a> Token<'a> {
     }
 }
 
-/// What an acknowledgement says.
+/// A parsed ack payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Said<'a> {
-    /// Done.
-    Done,
-    /// Once more, after so many nanoseconds.
-    Again(i64),
-    /// Still at it.
-    Working,
-    /// Done, and more, please: a pull request.
+pub(super) enum AckKind<'a> {
+    /// `+ACK`, `+OK` or an empty payload.
+    Ack,
+    /// `-NAK`, with the redelivery delay in nanoseconds.
+    Nak(i64),
+    /// `+WPI`: restarts the ack timer.
+    InProgress,
+    /// `+NXT`: an ack combined with a pull request.
     Next(&'a [u8]),
-    /// Never again, and why.
-    Never(&'a [u8]),
-    /// Nothing that means anything.
-    Else,
+    /// `+TERM`, with an optional reason.
+    Term(&'a [u8]),
+    /// Any other payload.
+    Unknown,
 }
 
-impl<'a> Said<'a> {
-    pub(super) fn of(payload: &'a [u8]) -> Self {
+impl<'a> AckKind<'a> {
+    pub(super) fn parse(payload: &'a [u8]) -> Self {
         match payload {
-            b"" | b"+ACK" | b"+OK" => Self::Done,
-            b"+WPI" => Self::Working,
+            b"" | b"+ACK" | b"+OK" => Self::Ack,
+            b"+WPI" => Self::InProgress,
             _ => {
                 if let Some(delay) = payload.strip_prefix(b"-NAK") {
-                    return Self::Again(delay_of(delay.trim_ascii()));
+                    return Self::Nak(parse_nak_delay(delay.trim_ascii()));
                 }
                 if let Some(request) = payload.strip_prefix(b"+NXT") {
                     return Self::Next(request.trim_ascii());
                 }
-                payload.strip_prefix(b"+TERM").map_or(Self::Else, |reason| Self::Never(reason.trim_ascii()))
+                payload.strip_prefix(b"+TERM").map_or(Self::Unknown, |reason| Self::Term(reason.trim_ascii()))
             }
         }
     }
 }
 
-/// `{"delay": ns}` or a duration; 0 for anything else.
-fn delay_of(text: &[u8]) -> i64 {
+/// Parses `{"delay": ns}` or a duration string. Returns 0 for anything else.
+fn parse_nak_delay(text: &[u8]) -> i64 {
     let Ok(text) = std::str::from_utf8(text) else { return 0 };
     let delay = match text.starts_with('{') {
         true => serde_json::from_str::<serde_json::Value>(text).ok().and_then(|json| json.get("delay")?.as_i64()),
@@ -72,21 +72,21 @@ fn delay_of(text: &[u8]) -> i64 {
     delay.unwrap_or(0).max(0)
 }
 
-/// What the subject of an acknowledgement says behind the consumer.
+/// The per-delivery tokens of an ack subject.
 pub(super) struct Delivery<'a> {
     pub(super) attempts: u32,
     pub(super) seq: u64,
     pub(super) consumer_seq: u64,
     pub(super) time_ns: i64,
     pub(super) pending: u64,
-    /// Where the message was published: routers take it off.
+    /// The message's original subject, appended after `@`. Routers strip it from the reply subject.
     pub(super) subject: &'a [u8],
 }
 
-/// Writes the reply subject of a delivered message; `front` ends with the consumer and a dot.
+/// Writes the reply subject of a delivery. `prefix` ends with the consumer name and a dot.
 #[inline]
-pub(super) fn push_subject(out: &mut Vec<u8>, front: &[u8], delivery: &Delivery<'_>) {
-    out.extend_from_slice(front);
+pub(super) fn push_subject(out: &mut Vec<u8>, prefix: &[u8], delivery: &Delivery<'_>) {
+    out.extend_from_slice(prefix);
     let mut buffer = itoa::Buffer::new();
     let numbers = [u64::from(delivery.attempts), delivery.seq, delivery.consumer_seq];
     for number in numbers {
@@ -100,15 +100,15 @@ pub(super) fn push_subject(out: &mut Vec<u8>, front: &[u8], delivery: &Delivery<
     out.extend_from_slice(delivery.subject);
 }
 
-/// The part of acknowledgement subjects that all messages of a consumer share.
-pub(super) fn front(stream: &str, consumer: &str, domain: &str, account: &str) -> Vec<u8> {
-    let mut front = b"$JS.ACK.".to_vec();
+/// Returns the prefix shared by all ack subjects of a consumer.
+pub(super) fn subject_prefix(stream: &str, consumer: &str, domain: &str, account: &str) -> Vec<u8> {
+    let mut prefix = b"$JS.ACK.".to_vec();
     if !account.is_empty() {
         let domain = if domain.is_empty() { "_" } else { domain };
-        let _ = write!(front, "{domain}.{account}."); // memory takes everything
+        let _ = write!(prefix, "{domain}.{account}."); // writing to a Vec cannot fail
     }
-    let _ = write!(front, "{stream}.{consumer}.");
-    front
+    let _ = write!(prefix, "{stream}.{consumer}.");
+    prefix
 }
 
 #[cfg(test)]
@@ -116,35 +116,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_of_subjects_are_read() {
+    fn parses_both_ack_subject_formats() {
         let delivery = Delivery { attempts: 2, seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b" };
-        let want = Some(Token { consumer: b"c", seq: 7, consumer_seq: 9 });
-        for front in [front("S", "c", "", ""), front("S", "c", "", "szMpdrwD"), front("S", "c", "hub", "szMpdrwD")] {
+        let want = Some(AckSubject { consumer: b"c", seq: 7, consumer_seq: 9 });
+        for prefix in [
+            subject_prefix("S", "c", "", ""),
+            subject_prefix("S", "c", "", "szMpdrwD"),
+            subject_prefix("S", "c", "hub", "szMpdrwD"),
+        ] {
             let mut subject = Vec::new();
-            push_subject(&mut subject, &front, &delivery);
+            push_subject(&mut subject, &prefix, &delivery);
             let acknowledged = subject.strip_suffix(b"@a.b").unwrap();
-            assert_eq!(Token::parse(acknowledged), want, "{}", String::from_utf8_lossy(acknowledged));
+            assert_eq!(AckSubject::parse(acknowledged), want, "{}", String::from_utf8_lossy(acknowledged));
         }
-        assert_eq!(front("S", "c", "", "h"), b"$JS.ACK._.h.S.c.");
-        assert_eq!(Token::parse(b"$JS.ACK.S.c.1.x.1.1.1"), None);
+        assert_eq!(subject_prefix("S", "c", "", "h"), b"$JS.ACK._.h.S.c.");
+        assert_eq!(AckSubject::parse(b"$JS.ACK.S.c.1.x.1.1.1"), None);
     }
 
     #[test]
-    fn payloads_say_what_the_reference_says() {
+    fn parses_ack_payloads() {
         for (payload, want) in [
-            ("", Said::Done),
-            ("+ACK", Said::Done),
-            ("-NAK", Said::Again(0)),
-            (r#"-NAK {"delay":1500}"#, Said::Again(1500)),
-            ("-NAK 500ms", Said::Again(500_000_000)),
-            ("-NAK soon", Said::Again(0)),
-            ("+WPI", Said::Working),
-            ("+NXT", Said::Next(b"")),
-            ("+NXT 5", Said::Next(b"5")),
-            ("+TERM because", Said::Never(b"because")),
-            ("hello", Said::Else),
+            ("", AckKind::Ack),
+            ("+ACK", AckKind::Ack),
+            ("-NAK", AckKind::Nak(0)),
+            (r#"-NAK {"delay":1500}"#, AckKind::Nak(1500)),
+            ("-NAK 500ms", AckKind::Nak(500_000_000)),
+            ("-NAK soon", AckKind::Nak(0)),
+            ("+WPI", AckKind::InProgress),
+            ("+NXT", AckKind::Next(b"")),
+            ("+NXT 5", AckKind::Next(b"5")),
+            ("+TERM because", AckKind::Term(b"because")),
+            ("hello", AckKind::Unknown),
         ] {
-            assert_eq!(Said::of(payload.as_bytes()), want, "{payload}");
+            assert_eq!(AckKind::parse(payload.as_bytes()), want, "{payload}");
         }
     }
 }

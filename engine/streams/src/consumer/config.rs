@@ -1,4 +1,4 @@
-//! The configuration of a consumer as the API has it, with all defaults filled in by the control plane.
+//! Consumer configuration in JetStream API form, with defaults filled in by the control plane.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -16,7 +16,7 @@ pub enum DeliverPolicy {
     LastPerSubject,
 }
 
-/// What has to be acknowledged.
+/// How messages must be acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AckPolicy {
@@ -36,7 +36,7 @@ pub enum ReplayPolicy {
     Original,
 }
 
-/// Who of several clients of a group is served.
+/// How pull requests in a priority group are selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PriorityPolicy {
@@ -47,7 +47,7 @@ pub enum PriorityPolicy {
     Prioritized,
 }
 
-/// The configuration of a consumer. Times are texts as the API has them; an absent one is empty.
+/// Consumer configuration. Timestamps are RFC 3339 strings, empty if unset.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsumerConfig {
@@ -89,26 +89,26 @@ pub struct ConsumerConfig {
 }
 
 impl ConsumerConfig {
-    /// Every filter; none for everything.
+    /// Returns the filter subjects. An empty list matches everything.
     pub fn filters(&self) -> Vec<&str> {
         let one = Some(self.filter_subject.as_str()).filter(|filter| !filter.is_empty());
         one.into_iter().chain(self.filter_subjects.iter().map(String::as_str)).collect()
     }
 
-    /// True for what stays of another server that copies the stream: when that asks anew, it begins behind what it stored.
-    pub(super) fn goes_on(&self) -> bool {
+    /// Returns whether this is the durable consumer of a mirror or source. Recreating it resumes after its ack floor.
+    pub(super) fn is_durable_sourcing(&self) -> bool {
         self.sourcing && !self.durable_name.is_empty()
     }
 
-    /// True when messages go to a subject of the consumer instead of to who asks.
+    /// Returns whether this is a push consumer.
     pub fn is_push(&self) -> bool {
         !self.deliver_subject.is_empty()
     }
 
-    /// The longest that it may take to acknowledge the `attempt`th delivery, counted from 1.
-    pub fn ack_wait_of(&self, attempt: u32) -> i64 {
+    /// Returns the ack wait for a delivery attempt, counted from 1.
+    pub fn ack_wait_for(&self, attempt: u32) -> i64 {
         if self.ack_policy == AckPolicy::FlowControl {
-            return i64::MAX; // who lacks something asks for the consumer once more
+            return i64::MAX; // the receiver recreates the consumer on a gap
         }
         let last = self.backoff.len().saturating_sub(1);
         self.backoff.get((attempt.max(1) as usize - 1).min(last)).copied().unwrap_or(self.ack_wait)

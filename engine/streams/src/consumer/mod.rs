@@ -1,100 +1,100 @@
-//! What a consumer has delivered and what it waits for.
+//! JetStream consumers.
 //!
-//! What replicas agree on is its [`position`]; everything in [`Work`] is the leader's alone and starts empty with it.
-//! A consumer only looks at its stream through a [`Tools`]: the messages, where effects go, what time it is.
+//! The replicated state is the [`position`]. [`LeaderState`] exists only on the leader and is reset when leadership
+//! changes. A consumer accesses its stream only through a [`ConsumerContext`].
 
 mod ack;
 mod config;
 mod deliver;
-mod due;
-mod hear;
+mod handlers;
+mod info;
 mod pending;
-mod pins;
 mod position;
+mod priority_groups;
+mod pull;
 mod push;
+mod recent;
 mod registry;
-mod request;
-mod sent;
 mod state;
 mod status;
 #[cfg(test)]
 mod tests;
-mod view;
+mod timers;
 
 use std::collections::VecDeque;
 
 use natsfleet_core::hash::Rng;
 
-pub(crate) use ack::Token;
+pub(crate) use ack::AckSubject;
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
-pub(crate) use hear::Ended;
+pub(crate) use handlers::AckRecord;
+pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
-pub(crate) use sent::Sent;
 pub(crate) use state::ConsumerState;
 
-use crate::entry::{push_record, push_string, Kind, Reader};
-use crate::store::{Blocks, Filter, Store};
-use crate::stream::{Effects, Setup};
-use pins::Pin;
+use crate::entry::{push_record, push_string, Reader, RecordKind};
+use crate::store::{BlockStorage, Filter, Store};
+use crate::stream::{Effects, StreamSetup};
 use position::Position;
-use push::Push;
-use request::{Waiting, NEVER};
+use priority_groups::Pin;
+use pull::{WaitQueue, NEVER};
+use push::PushState;
 
-/// What a consumer works with.
-pub(crate) struct Tools<'a, B: Blocks> {
+/// The stream's store, output and clock, borrowed for one call.
+pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) store: &'a mut Store<B>,
     pub(crate) out: &'a mut Effects,
-    pub(crate) setup: &'a Setup,
-    pub(crate) sent: &'a mut Sent,
+    pub(crate) setup: &'a StreamSetup,
+    pub(crate) sent: &'a mut RecentDeliveries,
     pub(crate) rng: &'a mut Rng,
     pub(crate) now_ns: i64,
 }
 
-/// Deliveries in one run, at most.
+/// Maximum length of a `DeliveryRun`.
 const RUN_MAX: u32 = 1 << 20;
 
-/// Deliveries one after another that the log does not know yet.
+/// Consecutive deliveries not yet proposed to the Raft log.
 #[derive(Debug, Clone, Copy)]
-struct Run {
+struct DeliveryRun {
     seq: u64,
     consumer_seq: u64,
     length: u32,
 }
 
-/// What only a leader knows and does.
+/// Consumer state that is not replicated.
 #[derive(Debug, Default)]
-struct Work {
-    /// Messages to be delivered once more, before new ones.
-    again: VecDeque<u64>,
-    /// How many messages were never delivered, once somebody asked.
-    behind: Option<u64>,
-    runs: Vec<Run>,
-    /// When the oldest of the runs was delivered.
+struct LeaderState {
+    /// Sequences to redeliver before any new message.
+    redeliveries: VecDeque<u64>,
+    /// Cached count of undelivered messages, computed on demand.
+    num_pending: Option<u64>,
+    runs: Vec<DeliveryRun>,
+    /// Delivery time of the oldest run.
     runs_since_ns: i64,
-    waiting: Waiting,
+    waiting: WaitQueue,
     requests: u32,
-    push: Push,
+    push: PushState,
     pins: Vec<Pin>,
-    /// When the first acknowledgement is overdue, at the earliest.
+    /// No ack wait expires before this time.
     ack_due_ns: i64,
-    /// When the next message may be delivered, if that is a matter of time.
+    /// Earliest time of the next delivery; 0 if it is not delayed.
     wake_ns: i64,
-    /// The last delivery, and the time of its message: for replay as it was.
+    /// Time of the last delivery. `replayed_ns` is that message's timestamp, for `ReplayPolicy::Original`.
     delivered_ns: i64,
     replayed_ns: i64,
-    /// The last acknowledgement that settled something.
+    /// Time of the last ack that changed the state.
     acked_ns: i64,
-    /// The last sign of a client.
+    /// Time of the last client activity.
     active_ns: i64,
-    /// Since when messages and takers are there, but nothing is delivered.
+    /// Since when delivery has been possible but has not happened.
     stuck_since_ns: i64,
-    /// It is in the list of those that may have something to deliver.
+    /// Whether the consumer is in the registry's ready list.
     queued: bool,
-    /// When it is to be looked at, as the registry has it.
+    /// The deadline registered in the registry's timer heap.
     scheduled_ns: i64,
 }
 
-/// A consumer.
+/// A push or pull consumer.
 #[derive(Debug)]
 pub(crate) struct Consumer {
     pub(crate) number: u32,
@@ -105,86 +105,87 @@ pub(crate) struct Consumer {
     position: Position,
     /// `i64::MIN` when it is not paused.
     paused_until_ns: i64,
-    /// The last message that was there at the start: up to it, replay takes its time.
+    /// The stream's last sequence at creation. Only messages up to it are replayed at their original rate.
     replay_to: u64,
-    ack_front: Vec<u8>,
-    work: Work,
+    ack_prefix: Vec<u8>,
+    leader: LeaderState,
 }
 
-fn filter_of(config: &ConsumerConfig) -> Filter {
+fn build_filter(config: &ConsumerConfig) -> Filter {
     Filter::new(config.filters().into_iter().map(str::as_bytes))
 }
 
 impl Consumer {
-    pub(crate) fn new<B: Blocks>(
+    pub(crate) fn new<B: BlockStorage>(
         (number, name, created): (u32, String, String),
         config: ConsumerConfig,
         store: &mut Store<B>,
-        setup: &Setup,
+        setup: &StreamSetup,
     ) -> Self {
-        let mut filter = filter_of(&config);
+        let mut filter = build_filter(&config);
         let position = Position::start(&config, &mut filter, store);
         let replay_to = store.totals().last_seq;
-        Self::assemble((number, name, created), config, (filter, position, replay_to), setup)
+        Self::from_parts((number, name, created), config, (filter, position, replay_to), setup)
     }
 
-    fn assemble(
+    fn from_parts(
         (number, name, created): (u32, String, String),
         config: ConsumerConfig,
         (filter, position, replay_to): (Filter, Position, u64),
-        setup: &Setup,
+        setup: &StreamSetup,
     ) -> Self {
         let paused_until_ns = crate::times::parse_time(&config.pause_until).unwrap_or(i64::MIN);
-        let ack_front = ack::front(&setup.name, &name, &setup.domain, &setup.ack_account);
-        let work = Work::default();
-        Self { number, name, created, config, filter, position, paused_until_ns, replay_to, ack_front, work }
+        let ack_prefix = ack::subject_prefix(&setup.name, &name, &setup.domain, &setup.ack_account);
+        let leader = LeaderState::default();
+        Self { number, name, created, config, filter, position, paused_until_ns, replay_to, ack_prefix, leader }
     }
 
     /// Starts or stops delivering.
-    pub(crate) fn lead(&mut self, leads: bool, setup: &Setup, now_ns: i64) {
-        let bound = self.work.push.bound;
-        self.work = Work {
-            push: Push::new(&self.config, setup.payload_bytes_max, now_ns),
+    pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
+        let bound = self.leader.push.bound;
+        self.leader = LeaderState {
+            push: PushState::new(&self.config, setup.payload_bytes_max, now_ns),
             ack_due_ns: NEVER,
             active_ns: now_ns,
             scheduled_ns: NEVER,
-            ..Work::default()
+            ..LeaderState::default()
         };
-        self.work.push.bound = bound;
-        self.work.push.beat_due_ns = self.beat_after(now_ns);
+        self.leader.push.bound = bound;
+        self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
         if !self.is_paused(now_ns) {
-            self.paused_until_ns = i64::MIN; // no news any more
+            self.paused_until_ns = i64::MIN; // avoids a second resume advisory
         }
-        if !leads {
-            self.position.fall_back();
+        if !is_leader {
+            self.position.discard_uncommitted();
             return;
         }
         let config = &self.config;
-        let wait = |deliveries| now_ns.saturating_add(config.ack_wait_of(deliveries));
-        for open in self.position.pending.iter_mut() {
-            (open.sent_ns, open.due_ns) = (now_ns, wait(open.attempts));
-            self.work.ack_due_ns = self.work.ack_due_ns.min(open.due_ns);
+        let wait = |deliveries| now_ns.saturating_add(config.ack_wait_for(deliveries));
+        for entry in self.position.pending.iter_mut() {
+            (entry.sent_ns, entry.due_ns) = (now_ns, wait(entry.attempts));
+            self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
         }
     }
 
-    /// Takes another configuration. What it changes about the position is the same on every replica.
+    /// Applies a new configuration. Its effect on the position is the same on every replica.
     pub(crate) fn update(&mut self, config: ConsumerConfig) {
         let config = ConsumerConfig { pause_until: self.config.pause_until.clone(), ..config };
         if config.filters() != self.config.filters() {
-            self.filter = filter_of(&config);
-            self.work.behind = None;
+            self.filter = build_filter(&config);
+            self.leader.num_pending = None;
         }
-        self.work.push.set_rate(config.rate_limit_bps);
+        self.leader.push.set_rate(config.rate_limit_bps);
         self.config = config;
-        if self.config.goes_on() {
-            self.reset(self.position.floor.stream);
+        if self.config.is_durable_sourcing() {
+            self.reset(self.position.ack_floor.stream);
         }
     }
 
-    /// Pauses until then, or goes on with a time that is over; `i64::MIN` leaves none behind.
+    /// Pauses until `until_ns`. A past time resumes the consumer, and `i64::MIN` also clears `pause_until`.
     pub(crate) fn pause(&mut self, until_ns: i64, now_ns: i64) {
         self.paused_until_ns = if until_ns > now_ns { until_ns } else { i64::MIN };
-        self.config.pause_until = if until_ns == i64::MIN { String::new() } else { crate::times::time_text(until_ns) };
+        self.config.pause_until =
+            if until_ns == i64::MIN { String::new() } else { crate::times::format_time(until_ns) };
     }
 
     pub(crate) fn is_paused(&self, now_ns: i64) -> bool {
@@ -195,63 +196,63 @@ impl Consumer {
         &self.filter
     }
 
-    /// The first message that it may still need.
+    /// Returns the first stream sequence that the consumer may still need.
     pub(crate) fn first_needed(&self) -> u64 {
-        self.position.spent.first().map_or(u64::MAX, |seq| *seq).min(self.floor() + 1)
+        self.position.exhausted.first().map_or(u64::MAX, |seq| *seq).min(self.ack_floor() + 1)
     }
 
-    /// Its acknowledgement floor in the stream.
-    pub(crate) fn floor(&self) -> u64 {
-        self.position.floor.stream
+    /// Returns the stream sequence of the ack floor.
+    pub(crate) fn ack_floor(&self) -> u64 {
+        self.position.ack_floor.stream
     }
 
-    /// A message that the filter wants was stored.
+    /// Counts a newly stored message that matches the filter.
     #[inline]
-    pub(crate) fn stored(&mut self) {
-        if let Some(behind) = &mut self.work.behind {
-            *behind += 1;
+    pub(crate) fn on_stored(&mut self) {
+        if let Some(num_pending) = &mut self.leader.num_pending {
+            *num_pending += 1;
         }
     }
 
-    /// A message that the filter wants is gone from the stream; true when it was open, with its numbers.
-    pub(crate) fn gone(&mut self, seq: u64) -> Option<(u64, u32)> {
-        if self.position.is_ahead(seq) {
-            if let Some(behind) = &mut self.work.behind {
-                *behind = behind.saturating_sub(1);
+    /// Handles removal of a matching message. Returns its consumer sequence and delivery count if it was pending.
+    pub(crate) fn on_removed(&mut self, seq: u64) -> Option<(u64, u32)> {
+        if self.position.is_undelivered(seq) {
+            if let Some(num_pending) = &mut self.leader.num_pending {
+                *num_pending = num_pending.saturating_sub(1);
             }
         }
-        self.position.gone(seq).map(|open| (open.consumer_seq, open.deliveries()))
+        self.position.on_removed(seq).map(|entry| (entry.consumer_seq, entry.deliveries()))
     }
 
-    /// Everything before `first` is gone from the stream.
-    pub(crate) fn purged(&mut self, first: u64) {
-        self.position.purged(first);
-        self.work.behind = None;
+    /// Handles a purge of all messages before `first`.
+    pub(crate) fn on_purged(&mut self, first: u64) {
+        self.position.on_purged(first);
+        self.leader.num_pending = None;
     }
 
-    /// Starts over behind `stream`.
+    /// Restarts delivery after stream sequence `stream`.
     pub(crate) fn reset(&mut self, stream: u64) {
         self.position.reset(stream);
-        self.work.runs.clear();
-        self.work.again.clear();
-        self.work.push.begin_again();
-        (self.work.behind, self.work.delivered_ns, self.work.acked_ns) = (None, 0, 0);
+        self.leader.runs.clear();
+        self.leader.redeliveries.clear();
+        self.leader.push.reset_window();
+        (self.leader.num_pending, self.leader.delivered_ns, self.leader.acked_ns) = (None, 0, 0);
     }
 
-    /// Carries out what the log says about deliveries. Calls `released` with messages that need no acknowledgement.
-    pub(crate) fn recorded(
+    /// Applies a committed delivery record. Calls `released` for messages that need no ack.
+    pub(crate) fn apply_deliveries(
         &mut self,
         rest: &mut Reader<'_>,
         exists: impl Fn(u64) -> bool,
         mut released: impl FnMut(u64),
     ) {
-        if rest.u32() != Some(self.position.life) {
+        if rest.u32() != Some(self.position.generation) {
             return;
         }
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
-            for further in 0..u64::from(length.min(RUN_MAX)) {
-                let (seq, consumer_seq) = (seq.wrapping_add(further), consumer_seq.wrapping_add(further));
-                self.position.recorded(seq, consumer_seq, || exists(seq));
+            for offset in 0..u64::from(length.min(RUN_MAX)) {
+                let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
+                self.position.apply_delivery(seq, consumer_seq, || exists(seq));
                 if self.config.ack_policy == AckPolicy::None {
                     released(seq);
                 }
@@ -259,15 +260,15 @@ impl Consumer {
         }
     }
 
-    /// Puts into the log what was delivered since it last was.
+    /// Proposes the deliveries made since the last call.
     pub(crate) fn record_deliveries(&mut self, out: &mut Effects) {
-        if self.work.runs.is_empty() {
+        if self.leader.runs.is_empty() {
             return;
         }
-        push_record(&mut out.propose, Kind::Deliveries, |body| {
+        push_record(&mut out.propose, RecordKind::Deliveries, |body| {
             body.extend_from_slice(&self.number.to_le_bytes());
-            body.extend_from_slice(&self.position.life.to_le_bytes());
-            for run in self.work.runs.drain(..) {
+            body.extend_from_slice(&self.position.generation.to_le_bytes());
+            for run in self.leader.runs.drain(..) {
                 body.extend_from_slice(&run.seq.to_le_bytes());
                 body.extend_from_slice(&run.consumer_seq.to_le_bytes());
                 body.extend_from_slice(&run.length.to_le_bytes());
@@ -284,13 +285,18 @@ impl Consumer {
         self.position.save(out);
     }
 
-    pub(crate) fn restore(rest: &mut Reader<'_>, setup: &Setup) -> Option<Self> {
+    pub(crate) fn restore(rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<Self> {
         let number = rest.u32()?;
         let mut text = || String::from_utf8(rest.string()?.to_vec()).ok();
         let (name, created, config) = (text()?, text()?, text()?);
         let config: ConsumerConfig = serde_json::from_str(&config).ok()?;
         let replay_to = rest.u64()?;
         let position = Position::restore(config.ack_policy, rest)?;
-        Some(Self::assemble((number, name, created), config.clone(), (filter_of(&config), position, replay_to), setup))
+        Some(Self::from_parts(
+            (number, name, created),
+            config.clone(),
+            (build_filter(&config), position, replay_to),
+            setup,
+        ))
     }
 }

@@ -1,172 +1,171 @@
-//! Messages that were delivered and wait to be acknowledged, in the order of their sequences.
+//! Delivered messages that await an ack, ordered by stream sequence.
 //!
-//! New ones come at the end and most go near the front; what goes in the middle leaves an empty place for a while.
+//! Entries are added at the back and mostly removed near the front. Removal from the middle leaves a temporary
+//! tombstone.
 
 use std::collections::VecDeque;
 
-/// Not due by itself: it waits to be delivered again, or its acknowledgement is on its way.
+/// Deadline of an entry without a timer: it is queued for redelivery, or its ack is being replicated.
 pub(super) const PARKED: i64 = i64::MAX;
 
-/// One message.
+/// A delivered, unacknowledged message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Open {
-    /// Its sequence in the stream.
+pub(super) struct PendingEntry {
+    /// Stream sequence.
     pub(super) seq: u64,
-    /// Its sequence in the consumer when it was first delivered.
+    /// Consumer sequence of the first delivery.
     pub(super) consumer_seq: u64,
-    /// How often it was delivered, and how often of those it reached nobody.
+    /// Delivery attempts, of which `undelivered` reached no subscriber.
     pub(super) attempts: u32,
-    pub(super) void: u32,
-    /// How many of those the log does not know yet.
+    pub(super) undelivered: u32,
+    /// Attempts not yet committed to the Raft log.
     pub(super) unrecorded: u32,
-    /// When it was last delivered, and when it is to be again; only the leader's matter.
+    /// Time of the last delivery; `due_ns` is the redelivery deadline. Used only by the leader.
     pub(super) sent_ns: i64,
     pub(super) due_ns: i64,
-    /// Its acknowledgement was heard and is on its way through the log.
-    pub(super) closed: bool,
-    /// It waits to be delivered again.
+    /// An ack was received and is being replicated.
+    pub(super) ack_proposed: bool,
+    /// Queued for redelivery.
     pub(super) queued: bool,
-    pub(super) gone: bool,
+    pub(super) removed: bool,
 }
 
-impl Open {
+impl PendingEntry {
     pub(super) fn new(seq: u64, consumer_seq: u64) -> Self {
         Self {
             seq,
             consumer_seq,
             attempts: 1,
-            void: 0,
+            undelivered: 0,
             unrecorded: 0,
             sent_ns: 0,
             due_ns: PARKED,
-            closed: false,
+            ack_proposed: false,
             queued: false,
-            gone: false,
+            removed: false,
         }
     }
 
-    /// Does the log know of a delivery? What replicas agree on may only depend on such messages.
-    pub(super) fn is_known(&self) -> bool {
+    /// Returns whether a delivery has been committed. Replicated state may depend only on such entries.
+    pub(super) fn is_committed(&self) -> bool {
         self.attempts > self.unrecorded
     }
 
-    /// How often it reached somebody.
+    /// Returns the number of attempts that reached a subscriber.
     pub(super) fn deliveries(&self) -> u32 {
-        self.attempts.saturating_sub(self.void)
+        self.attempts.saturating_sub(self.undelivered)
     }
 }
 
-/// See the module's description.
+/// A consumer's pending messages.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    list: VecDeque<Open>,
+    list: VecDeque<PendingEntry>,
     live: usize,
-    closed: usize,
+    ack_proposed: usize,
 }
 
 impl Pending {
-    /// How many messages wait, those left out whose acknowledgement is on its way.
-    pub(super) fn waiting(&self) -> usize {
-        self.live - self.closed
+    /// Returns the number of pending messages, excluding those whose ack is being replicated.
+    pub(super) fn num_ack_pending(&self) -> usize {
+        self.live - self.ack_proposed
     }
 
     #[inline]
-    fn place(&self, seq: u64) -> Result<usize, usize> {
-        // Where sequences follow one another, the distance is the place.
+    fn index_of(&self, seq: u64) -> Result<usize, usize> {
+        // Fast path: with consecutive sequences, the index is the offset from the first.
         let guess = self.list.front().and_then(|first| usize::try_from(seq.checked_sub(first.seq)?).ok());
-        if let Some(at) = guess.filter(|&at| self.list.get(at).is_some_and(|open| open.seq == seq)) {
+        if let Some(at) = guess.filter(|&at| self.list.get(at).is_some_and(|entry| entry.seq == seq)) {
             return Ok(at);
         }
-        self.list.binary_search_by_key(&seq, |open| open.seq)
+        self.list.binary_search_by_key(&seq, |entry| entry.seq)
     }
 
     #[inline]
-    pub(super) fn get(&self, seq: u64) -> Option<&Open> {
-        self.place(seq).ok().and_then(|at| self.list.get(at)).filter(|open| !open.gone)
+    pub(super) fn get(&self, seq: u64) -> Option<&PendingEntry> {
+        self.index_of(seq).ok().and_then(|at| self.list.get(at)).filter(|entry| !entry.removed)
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, seq: u64) -> Option<&mut Open> {
-        let at = self.place(seq).ok()?;
-        self.list.get_mut(at).filter(|open| !open.gone)
+    pub(super) fn get_mut(&mut self, seq: u64) -> Option<&mut PendingEntry> {
+        let at = self.index_of(seq).ok()?;
+        self.list.get_mut(at).filter(|entry| !entry.removed)
     }
 
-    /// Adds a message that is not there.
+    /// Inserts a message that is not pending yet.
     #[inline]
-    pub(super) fn insert(&mut self, open: Open) {
-        if self.list.back().is_none_or(|last| last.seq < open.seq) {
-            self.list.push_back(open);
+    pub(super) fn insert(&mut self, entry: PendingEntry) {
+        if self.list.back().is_none_or(|last| last.seq < entry.seq) {
+            self.list.push_back(entry);
             self.live += 1;
             return;
         }
-        match self.place(open.seq) {
+        match self.index_of(entry.seq) {
             Ok(at) => {
-                if let Some(place) = self.list.get_mut(at) {
-                    self.live += usize::from(place.gone);
-                    *place = open;
+                if let Some(slot) = self.list.get_mut(at) {
+                    self.live += usize::from(slot.removed);
+                    *slot = entry;
                 }
             }
             Err(at) => {
-                self.list.insert(at, open);
+                self.list.insert(at, entry);
                 self.live += 1;
             }
         }
     }
 
-    /// Takes a message out.
     #[inline]
-    pub(super) fn remove(&mut self, seq: u64) -> Option<Open> {
-        let at = self.place(seq).ok()?;
-        let open = self.list.get_mut(at).filter(|open| !open.gone)?;
-        let found = *open;
-        open.gone = true;
+    pub(super) fn remove(&mut self, seq: u64) -> Option<PendingEntry> {
+        let at = self.index_of(seq).ok()?;
+        let entry = self.list.get_mut(at).filter(|entry| !entry.removed)?;
+        let found = *entry;
+        entry.removed = true;
         self.live -= 1;
-        self.closed -= usize::from(found.closed);
-        while self.list.front().is_some_and(|open| open.gone) {
+        self.ack_proposed -= usize::from(found.ack_proposed);
+        while self.list.front().is_some_and(|entry| entry.removed) {
             self.list.pop_front();
         }
-        while self.list.back().is_some_and(|open| open.gone) {
+        while self.list.back().is_some_and(|entry| entry.removed) {
             self.list.pop_back();
         }
         if self.list.len() > 64 && self.list.len() > self.live * 2 {
-            self.list.retain(|open| !open.gone);
+            self.list.retain(|entry| !entry.removed);
         }
         Some(found)
     }
 
-    /// Notes that the acknowledgement of a message is on its way; None when it does not wait, or that is known.
+    /// Marks a message's ack as proposed. Returns `None` if it is not pending or already marked.
     #[inline]
-    pub(super) fn close(&mut self, seq: u64) -> Option<Open> {
-        let open = self.get_mut(seq).filter(|open| !open.closed)?;
-        let found = *open;
-        (open.closed, open.due_ns) = (true, PARKED);
-        self.closed += 1;
+    pub(super) fn mark_ack_proposed(&mut self, seq: u64) -> Option<PendingEntry> {
+        let entry = self.get_mut(seq).filter(|entry| !entry.ack_proposed)?;
+        let found = *entry;
+        (entry.ack_proposed, entry.due_ns) = (true, PARKED);
+        self.ack_proposed += 1;
         Some(found)
     }
 
-    /// All messages, in order.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Open> {
-        self.list.iter().filter(|open| !open.gone)
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PendingEntry> {
+        self.list.iter().filter(|entry| !entry.removed)
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Open> {
-        self.list.iter_mut().filter(|open| !open.gone)
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PendingEntry> {
+        self.list.iter_mut().filter(|entry| !entry.removed)
     }
 
-    pub(super) fn first(&self) -> Option<&Open> {
+    pub(super) fn first(&self) -> Option<&PendingEntry> {
         self.iter().next()
     }
 
-    pub(super) fn last(&self) -> Option<&Open> {
-        self.list.back().filter(|open| !open.gone)
+    pub(super) fn last(&self) -> Option<&PendingEntry> {
+        self.list.back().filter(|entry| !entry.removed)
     }
 
-    /// Keeps what `keep` says, and tells how many messages went.
-    pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut Open) -> bool) -> usize {
+    /// Keeps the entries for which `keep` is true and returns the number removed.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&mut PendingEntry) -> bool) -> usize {
         let before = self.live;
-        self.list.retain_mut(|open| !open.gone && keep(open));
+        self.list.retain_mut(|entry| !entry.removed && keep(entry));
         self.live = self.list.len();
-        self.closed = self.list.iter().filter(|open| open.closed).count();
+        self.ack_proposed = self.list.iter().filter(|entry| entry.ack_proposed).count();
         before - self.live
     }
 
@@ -183,31 +182,31 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_waits_is_what_a_map_would_hold(steps in prop::collection::vec((0..3_u8, 0..200_u64), 0..600)) {
+        fn pending_matches_map_model(steps in prop::collection::vec((0..3_u8, 0..200_u64), 0..600)) {
             let mut pending = Pending::default();
             let mut model = BTreeMap::new();
             let mut next = 0;
-            for (what, number) in steps {
-                match what {
+            for (operation, number) in steps {
+                match operation {
                     0 => {
                         next += 1 + number % 3;
-                        pending.insert(Open::new(next, number));
+                        pending.insert(PendingEntry::new(next, number));
                         model.insert(next, number);
                     }
                     1 => {
-                        let removed = pending.remove(number).map(|open| open.consumer_seq);
+                        let removed = pending.remove(number).map(|entry| entry.consumer_seq);
                         prop_assert_eq!(removed, model.remove(&number));
                     }
                     _ => {
                         model.entry(number).or_insert_with(|| {
-                            pending.insert(Open::new(number, number));
+                            pending.insert(PendingEntry::new(number, number));
                             number
                         });
                     }
                 }
-                prop_assert_eq!(pending.waiting(), model.len());
+                prop_assert_eq!(pending.num_ack_pending(), model.len());
             }
-            prop_assert!(pending.iter().map(|open| (open.seq, open.consumer_seq)).eq(model));
+            prop_assert!(pending.iter().map(|entry| (entry.seq, entry.consumer_seq)).eq(model));
         }
     }
 }

@@ -1,63 +1,63 @@
-//! What all replicas agree on about a consumer: what was delivered, what was acknowledged, what is still open.
+//! A consumer's replicated state: delivered sequences, ack floor and pending messages.
 //!
-//! The leader is ahead of the others: it delivers first and has it written down later ([`Position::recorded`]). What the log does
-//! not know yet is undone when it stops leading. A record of the log belongs to one `life` of a consumer; a reset begins another.
+//! The leader delivers first and replicates later ([`Position::apply_delivery`]). Uncommitted deliveries are rolled
+//! back when it steps down. Each log record carries the consumer's `generation`, which a reset increments.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
-use super::pending::{Open, Pending, PARKED};
+use super::pending::{Pending, PendingEntry, PARKED};
 use crate::entry::Reader;
-use crate::store::{Blocks, Filter, Store};
+use crate::store::{BlockStorage, Filter, Store};
 
-/// A sequence of the consumer and one of the stream that belong together.
+/// A consumer sequence and its stream sequence.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Pair {
+pub(crate) struct SequencePair {
     #[serde(rename = "consumer_seq")]
     pub(crate) consumer: u64,
     #[serde(rename = "stream_seq")]
     pub(crate) stream: u64,
 }
 
-/// See the module's description.
+/// A consumer's delivery and ack state.
 #[derive(Debug, Default)]
 pub(crate) struct Position {
     pub(super) policy: AckPolicy,
-    pub(super) life: u32,
-    /// The last delivery, and the last that the log knows.
-    pub(super) delivered: Pair,
-    pub(super) agreed: Pair,
+    pub(super) generation: u32,
+    /// The last delivery; `committed` is the last one in the Raft log.
+    pub(super) delivered: SequencePair,
+    pub(super) committed: SequencePair,
     /// Everything up to here is acknowledged.
-    pub(super) floor: Pair,
+    pub(super) ack_floor: SequencePair,
     pub(super) pending: Pending,
-    /// Delivered as often as allowed, never acknowledged.
-    pub(super) spent: BTreeSet<u64>,
-    /// Up to `picked_to` only these messages are delivered.
-    pub(super) picked: Vec<u64>,
-    pub(super) picked_to: u64,
+    /// Unacknowledged messages that reached `max_deliver`.
+    pub(super) exhausted: BTreeSet<u64>,
+    /// For `LastPerSubject`: the only sequences to deliver up to `initial_until`.
+    pub(super) initial_seqs: Vec<u64>,
+    pub(super) initial_until: u64,
 }
 
 impl Position {
-    /// Where a new consumer starts.
-    pub(super) fn start<B: Blocks>(config: &ConsumerConfig, filter: &mut Filter, store: &mut Store<B>) -> Self {
+    /// Returns the starting position for the deliver policy.
+    pub(super) fn start<B: BlockStorage>(config: &ConsumerConfig, filter: &mut Filter, store: &mut Store<B>) -> Self {
         let totals = store.totals();
         let end = totals.last_seq + 1;
         let mut position = Self { policy: config.ack_policy, ..Self::default() };
         let next = match config.deliver_policy {
             DeliverPolicy::All => totals.first_seq,
             DeliverPolicy::New => end,
-            DeliverPolicy::Last => store.last_of_each(filter, u64::MAX).last().copied().unwrap_or(end),
+            DeliverPolicy::Last => store.last_per_subject(filter, u64::MAX).last().copied().unwrap_or(end),
             DeliverPolicy::ByStartSequence => config.opt_start_seq.clamp(totals.first_seq.min(end), end),
             DeliverPolicy::ByStartTime => {
                 let time_ns = crate::times::parse_time(&config.opt_start_time).unwrap_or(i64::MIN);
                 store.seq_at(time_ns).unwrap_or(end)
             }
             DeliverPolicy::LastPerSubject => {
-                position.picked = store.last_of_each(filter, u64::MAX);
-                position.picked_to = totals.last_seq;
-                position.picked.first().copied().unwrap_or(end)
+                position.initial_seqs = store.last_per_subject(filter, u64::MAX);
+                position.initial_until = totals.last_seq;
+                position.initial_seqs.first().copied().unwrap_or(end)
             }
         };
         position.move_to(next.saturating_sub(1));
@@ -65,241 +65,248 @@ impl Position {
     }
 
     fn move_to(&mut self, stream: u64) {
-        let pair = Pair { consumer: 0, stream };
-        (self.delivered, self.agreed, self.floor) = (pair, pair, pair);
+        let pair = SequencePair { consumer: 0, stream };
+        (self.delivered, self.committed, self.ack_floor) = (pair, pair, pair);
     }
 
-    /// Starts over, after the message `stream`.
+    /// Restarts after stream sequence `stream`, in a new generation.
     pub(super) fn reset(&mut self, stream: u64) {
-        self.life += 1;
+        self.generation += 1;
         self.pending.clear();
-        self.spent.clear();
-        (self.picked, self.picked_to) = (Vec::new(), 0);
+        self.exhausted.clear();
+        (self.initial_seqs, self.initial_until) = (Vec::new(), 0);
         self.move_to(stream);
     }
 
-    /// The next message that was never delivered.
+    /// Returns the next message not yet delivered.
     #[inline]
-    pub(super) fn next<B: Blocks>(&self, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
+    pub(super) fn next<B: BlockStorage>(&self, filter: &mut Filter, store: &mut Store<B>) -> Option<u64> {
         let from = self.delivered.stream + 1;
-        if from <= self.picked_to {
-            let rest = self.picked.get(self.picked.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
+        if from <= self.initial_until {
+            let rest = self.initial_seqs.get(self.initial_seqs.partition_point(|&seq| seq < from)..).unwrap_or(&[]);
             if let Some(&seq) = rest.iter().find(|&&seq| store.subject_of(seq).is_some()) {
                 return Some(seq);
             }
         }
-        store.next(filter, from.max(self.picked_to + 1))
+        store.next(filter, from.max(self.initial_until + 1))
     }
 
-    /// How many messages were never delivered.
-    pub(super) fn behind<B: Blocks>(&self, filter: &mut Filter, store: &Store<B>) -> u64 {
+    /// Counts the messages not yet delivered.
+    pub(super) fn num_pending<B: BlockStorage>(&self, filter: &mut Filter, store: &Store<B>) -> u64 {
         let from = self.delivered.stream + 1;
-        let picked = self.picked.iter().filter(|&&seq| seq >= from && store.subject_of(seq).is_some()).count();
-        picked as u64 + store.count(filter, from.max(self.picked_to + 1))
+        let initial = self.initial_seqs.iter().filter(|&&seq| seq >= from && store.subject_of(seq).is_some()).count();
+        initial as u64 + store.count(filter, from.max(self.initial_until + 1))
     }
 
-    /// Would this message be delivered as a new one, if the filter wants it?
-    pub(super) fn is_ahead(&self, seq: u64) -> bool {
-        seq > self.delivered.stream && (seq > self.picked_to || self.picked.binary_search(&seq).is_ok())
+    /// Returns whether a matching message is still due for its first delivery.
+    pub(super) fn is_undelivered(&self, seq: u64) -> bool {
+        seq > self.delivered.stream && (seq > self.initial_until || self.initial_seqs.binary_search(&seq).is_ok())
     }
 
-    /// Does the consumer still need a message that its filter wants? The same answer on every replica.
-    pub(super) fn holds(&self, seq: u64) -> bool {
-        match seq > self.agreed.stream {
-            true => seq > self.picked_to || self.picked.binary_search(&seq).is_ok(),
+    /// Returns whether the consumer still needs a matching message. The result is the same on every replica.
+    pub(super) fn needs(&self, seq: u64) -> bool {
+        match seq > self.committed.stream {
+            true => seq > self.initial_until || self.initial_seqs.binary_search(&seq).is_ok(),
             false => self.is_unacknowledged(seq),
         }
     }
 
     /// Whether the log has a delivery of this message and no acknowledgement.
     pub(super) fn is_unacknowledged(&self, seq: u64) -> bool {
-        self.pending.get(seq).is_some_and(Open::is_known) || self.spent.contains(&seq)
+        self.pending.get(seq).is_some_and(PendingEntry::is_committed) || self.exhausted.contains(&seq)
     }
 
-    /// All such messages.
+    /// Iterates over the sequences for which `is_unacknowledged` is true.
     pub(super) fn unacknowledged(&self) -> impl Iterator<Item = u64> + '_ {
-        self.pending.iter().filter(|open| open.is_known()).map(|open| open.seq).chain(self.spent.iter().copied())
+        self.pending
+            .iter()
+            .filter(|entry| entry.is_committed())
+            .map(|entry| entry.seq)
+            .chain(self.exhausted.iter().copied())
     }
 
-    /// Notes a delivery by the leader; gives its sequence in the consumer and how often the message was delivered.
+    /// Records a delivery on the leader. Returns its consumer sequence and delivery count.
     #[inline]
     pub(super) fn deliver(&mut self, seq: u64, now_ns: i64, due_ns: impl FnOnce(u32) -> i64) -> (u64, u32) {
         self.delivered.consumer += 1;
         let consumer_seq = self.delivered.consumer;
-        let again = seq <= self.delivered.stream;
-        if !again {
+        let is_redelivery = seq <= self.delivered.stream;
+        if !is_redelivery {
             self.delivered.stream = seq;
         }
         if self.policy == AckPolicy::None {
             return (consumer_seq, 1);
         }
-        if again {
-            if let Some(open) = self.pending.get_mut(seq) {
-                open.attempts += 1;
-                open.unrecorded += 1;
-                open.sent_ns = now_ns;
-                open.due_ns = due_ns(open.deliveries());
-                open.queued = false;
-                return (consumer_seq, open.deliveries());
+        if is_redelivery {
+            if let Some(entry) = self.pending.get_mut(seq) {
+                entry.attempts += 1;
+                entry.unrecorded += 1;
+                entry.sent_ns = now_ns;
+                entry.due_ns = due_ns(entry.deliveries());
+                entry.queued = false;
+                return (consumer_seq, entry.deliveries());
             }
         }
-        let open = Open { unrecorded: 1, sent_ns: now_ns, due_ns: due_ns(1), ..Open::new(seq, consumer_seq) };
-        self.pending.insert(open);
+        let entry =
+            PendingEntry { unrecorded: 1, sent_ns: now_ns, due_ns: due_ns(1), ..PendingEntry::new(seq, consumer_seq) };
+        self.pending.insert(entry);
         (consumer_seq, 1)
     }
 
-    /// The last delivery reached nobody, and the log does not know of it: the message is a new one again.
-    pub(super) fn take_back(&mut self, seq: u64) {
+    /// Undoes the last delivery, which reached no subscriber and was not replicated.
+    pub(super) fn roll_back_delivery(&mut self, seq: u64) {
         self.pending.remove(seq);
-        let before = self.pending.last().map_or(0, |open| open.seq);
-        self.delivered = Pair { consumer: self.delivered.consumer - 1, stream: before.max(self.agreed.stream) };
+        let before = self.pending.last().map_or(0, |entry| entry.seq);
+        self.delivered =
+            SequencePair { consumer: self.delivered.consumer - 1, stream: before.max(self.committed.stream) };
     }
 
-    /// A delivery that the log knows now; `exists` says whether the stream still has the message.
-    pub(super) fn recorded(&mut self, seq: u64, consumer_seq: u64, exists: impl FnOnce() -> bool) {
+    /// Applies a committed delivery. `exists` reports whether the stream still has the message.
+    pub(super) fn apply_delivery(&mut self, seq: u64, consumer_seq: u64, exists: impl FnOnce() -> bool) {
         if self.policy == AckPolicy::None {
-            self.floor = Pair { consumer: consumer_seq, stream: seq.max(self.floor.stream) };
+            self.ack_floor = SequencePair { consumer: consumer_seq, stream: seq.max(self.ack_floor.stream) };
         } else {
             match self.pending.get_mut(seq) {
-                Some(open) if open.unrecorded > 0 => open.unrecorded -= 1,
-                Some(open) => open.attempts += 1,
-                None if seq > self.floor.stream && !self.spent.contains(&seq) && exists() => {
-                    self.pending.insert(Open::new(seq, consumer_seq));
+                Some(entry) if entry.unrecorded > 0 => entry.unrecorded -= 1,
+                Some(entry) => entry.attempts += 1,
+                None if seq > self.ack_floor.stream && !self.exhausted.contains(&seq) && exists() => {
+                    self.pending.insert(PendingEntry::new(seq, consumer_seq));
                 }
                 None => {}
             }
         }
-        self.agreed.consumer = self.agreed.consumer.max(consumer_seq);
-        self.agreed.stream = self.agreed.stream.max(seq);
-        self.delivered.consumer = self.delivered.consumer.max(self.agreed.consumer);
-        self.delivered.stream = self.delivered.stream.max(self.agreed.stream);
+        self.committed.consumer = self.committed.consumer.max(consumer_seq);
+        self.committed.stream = self.committed.stream.max(seq);
+        self.delivered.consumer = self.delivered.consumer.max(self.committed.consumer);
+        self.delivered.stream = self.delivered.stream.max(self.committed.stream);
     }
 
-    /// Forgets what the log does not know. Everything open is due at once, for whoever leads next.
-    pub(super) fn fall_back(&mut self) {
-        self.pending.retain(|open| {
-            open.attempts = open.attempts.saturating_sub(open.unrecorded);
-            (open.unrecorded, open.void, open.due_ns) = (0, 0, PARKED);
-            (open.closed, open.queued) = (false, false);
-            open.attempts > 0
+    /// Rolls back uncommitted deliveries and acks, and stops the ack timers.
+    pub(super) fn discard_uncommitted(&mut self) {
+        self.pending.retain(|entry| {
+            entry.attempts = entry.attempts.saturating_sub(entry.unrecorded);
+            (entry.unrecorded, entry.undelivered, entry.due_ns) = (0, 0, PARKED);
+            (entry.ack_proposed, entry.queued) = (false, false);
+            entry.attempts > 0
         });
-        self.delivered = self.agreed;
+        self.delivered = self.committed;
     }
 
-    /// A message is acknowledged, or given up on. Calls `released` with every message that this concerns.
+    /// Applies an ack or termination. Calls `released` for each message that it covers.
     pub(super) fn acknowledge(&mut self, seq: u64, consumer_seq: u64, mut released: impl FnMut(u64)) {
         match self.policy {
             AckPolicy::None => {}
             AckPolicy::Explicit => {
-                let open = self.pending.remove(seq);
-                if open.is_some() || self.spent.remove(&seq) {
-                    self.lift_floor(open.map_or(consumer_seq, |open| open.consumer_seq), seq);
+                let entry = self.pending.remove(seq);
+                if entry.is_some() || self.exhausted.remove(&seq) {
+                    self.advance_ack_floor(entry.map_or(consumer_seq, |entry| entry.consumer_seq), seq);
                     released(seq);
                 }
             }
             AckPolicy::All | AckPolicy::FlowControl => {
-                if seq > self.agreed.stream {
+                if seq > self.committed.stream {
                     return;
                 }
-                if seq > self.floor.stream {
-                    self.floor = Pair { consumer: consumer_seq.max(self.floor.consumer), stream: seq };
+                if seq > self.ack_floor.stream {
+                    self.ack_floor = SequencePair { consumer: consumer_seq.max(self.ack_floor.consumer), stream: seq };
                 }
-                while let Some(open) = self.pending.first().copied().filter(|open| open.seq <= seq) {
-                    self.pending.remove(open.seq);
-                    released(open.seq);
+                while let Some(entry) = self.pending.first().copied().filter(|entry| entry.seq <= seq) {
+                    self.pending.remove(entry.seq);
+                    released(entry.seq);
                 }
-                let later = self.spent.split_off(&(seq + 1));
-                std::mem::replace(&mut self.spent, later).into_iter().for_each(released);
+                let later = self.exhausted.split_off(&(seq + 1));
+                std::mem::replace(&mut self.exhausted, later).into_iter().for_each(released);
             }
         }
     }
 
-    /// Moves the floor up after a message went.
-    fn lift_floor(&mut self, consumer_seq: u64, seq: u64) {
-        let known = self.pending.iter().take_while(|open| open.seq <= self.agreed.stream);
-        match known.filter(|open| open.is_known()).map(|open| (open.seq, open.consumer_seq)).next() {
-            None => self.floor = self.agreed,
-            Some((first, first_consumer_seq)) if consumer_seq == self.floor.consumer + 1 => {
-                self.floor = match first > seq {
-                    true => Pair { consumer: first_consumer_seq.saturating_sub(1), stream: first - 1 },
-                    false => Pair { consumer: consumer_seq, stream: self.floor.stream },
+    /// Advances the ack floor after a pending message was removed.
+    fn advance_ack_floor(&mut self, consumer_seq: u64, seq: u64) {
+        let committed = self.pending.iter().take_while(|entry| entry.seq <= self.committed.stream);
+        match committed.filter(|entry| entry.is_committed()).map(|entry| (entry.seq, entry.consumer_seq)).next() {
+            None => self.ack_floor = self.committed,
+            Some((first, first_consumer_seq)) if consumer_seq == self.ack_floor.consumer + 1 => {
+                self.ack_floor = match first > seq {
+                    true => SequencePair { consumer: first_consumer_seq.saturating_sub(1), stream: first - 1 },
+                    false => SequencePair { consumer: consumer_seq, stream: self.ack_floor.stream },
                 };
             }
             Some(_) => {}
         }
     }
 
-    /// A message was delivered as often as allowed.
-    pub(super) fn spend(&mut self, seq: u64) {
+    /// Records that a message reached `max_deliver`.
+    pub(super) fn mark_exhausted(&mut self, seq: u64) {
         if self.pending.remove(seq).is_some() {
-            self.spent.insert(seq);
+            self.exhausted.insert(seq);
         }
     }
 
-    /// A message is not in the stream any more; gives what was open of it.
-    pub(super) fn gone(&mut self, seq: u64) -> Option<Open> {
-        self.spent.remove(&seq);
-        let open = self.pending.remove(seq)?;
-        if open.is_known() {
-            self.lift_floor(open.consumer_seq, seq);
+    /// Handles removal of a message from the stream. Returns its pending entry, if any.
+    pub(super) fn on_removed(&mut self, seq: u64) -> Option<PendingEntry> {
+        self.exhausted.remove(&seq);
+        let entry = self.pending.remove(seq)?;
+        if entry.is_committed() {
+            self.advance_ack_floor(entry.consumer_seq, seq);
         }
-        Some(open)
+        Some(entry)
     }
 
-    /// Everything before `first` is gone from the stream.
-    pub(super) fn purged(&mut self, first: u64) {
-        self.pending.retain(|open| open.seq >= first);
-        self.spent = self.spent.split_off(&first);
+    /// Handles a purge of all messages before `first`.
+    pub(super) fn on_purged(&mut self, first: u64) {
+        self.pending.retain(|entry| entry.seq >= first);
+        self.exhausted = self.exhausted.split_off(&first);
         let before = first.saturating_sub(1);
-        for pair in [&mut self.delivered, &mut self.agreed] {
+        for pair in [&mut self.delivered, &mut self.committed] {
             pair.stream = pair.stream.max(before);
         }
-        match self.pending.iter().find(|open| open.is_known()).map(|open| open.consumer_seq) {
-            None => self.floor = self.agreed,
-            Some(first) if self.floor.stream < before => {
-                self.floor = Pair { consumer: first.saturating_sub(1), stream: before };
+        match self.pending.iter().find(|entry| entry.is_committed()).map(|entry| entry.consumer_seq) {
+            None => self.ack_floor = self.committed,
+            Some(first) if self.ack_floor.stream < before => {
+                self.ack_floor = SequencePair { consumer: first.saturating_sub(1), stream: before };
             }
             Some(_) => {}
         }
     }
 
-    /// How many messages were delivered more than once and are not acknowledged.
+    /// Counts unacknowledged messages that were delivered more than once.
     pub(super) fn redelivered(&self) -> usize {
-        self.pending.iter().filter(|open| open.attempts > 1).count() + self.spent.range(self.floor.stream + 1..).count()
+        self.pending.iter().filter(|entry| entry.attempts > 1).count()
+            + self.exhausted.range(self.ack_floor.stream + 1..).count()
     }
 
-    /// Writes what the log knows.
+    /// Serializes the committed state.
     pub(super) fn save(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.life.to_le_bytes());
-        for pair in [self.agreed, self.floor] {
+        out.extend_from_slice(&self.generation.to_le_bytes());
+        for pair in [self.committed, self.ack_floor] {
             push_all(out, &[pair.consumer, pair.stream]);
         }
-        let known = || self.pending.iter().filter(|open| open.is_known());
-        push_all(out, &[known().count() as u64]);
-        for open in known() {
-            push_all(out, &[open.seq, open.consumer_seq, u64::from(open.attempts - open.unrecorded)]);
+        let committed = || self.pending.iter().filter(|entry| entry.is_committed());
+        push_all(out, &[committed().count() as u64]);
+        for entry in committed() {
+            push_all(out, &[entry.seq, entry.consumer_seq, u64::from(entry.attempts - entry.unrecorded)]);
         }
-        push_all(out, &[self.spent.len() as u64]);
-        self.spent.iter().for_each(|&seq| push_all(out, &[seq]));
-        push_all(out, &[self.picked_to, self.picked.len() as u64]);
-        push_all(out, &self.picked);
+        push_all(out, &[self.exhausted.len() as u64]);
+        self.exhausted.iter().for_each(|&seq| push_all(out, &[seq]));
+        push_all(out, &[self.initial_until, self.initial_seqs.len() as u64]);
+        push_all(out, &self.initial_seqs);
     }
 
     pub(super) fn restore(policy: AckPolicy, rest: &mut Reader<'_>) -> Option<Self> {
-        let mut position = Self { policy, life: rest.u32()?, ..Self::default() };
-        position.agreed = Pair { consumer: rest.u64()?, stream: rest.u64()? };
-        position.delivered = position.agreed;
-        position.floor = Pair { consumer: rest.u64()?, stream: rest.u64()? };
+        let mut position = Self { policy, generation: rest.u32()?, ..Self::default() };
+        position.committed = SequencePair { consumer: rest.u64()?, stream: rest.u64()? };
+        position.delivered = position.committed;
+        position.ack_floor = SequencePair { consumer: rest.u64()?, stream: rest.u64()? };
         for _ in 0..rest.u64()? {
-            let open = Open::new(rest.u64()?, rest.u64()?);
-            position.pending.insert(Open { attempts: rest.u64()? as u32, ..open });
+            let entry = PendingEntry::new(rest.u64()?, rest.u64()?);
+            position.pending.insert(PendingEntry { attempts: rest.u64()? as u32, ..entry });
         }
         for _ in 0..rest.u64()? {
-            position.spent.insert(rest.u64()?);
+            position.exhausted.insert(rest.u64()?);
         }
-        position.picked_to = rest.u64()?;
+        position.initial_until = rest.u64()?;
         for _ in 0..rest.u64()? {
-            position.picked.push(rest.u64()?);
+            position.initial_seqs.push(rest.u64()?);
         }
         Some(position)
     }

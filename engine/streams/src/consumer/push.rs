@@ -1,24 +1,24 @@
-//! What only push consumers have: interest, a window of unanswered bytes, and a rate.
+//! Push consumer state: interest, flow control and rate limiting.
 
 use super::config::ConsumerConfig;
 
-/// The window starts at a sixteenth and doubles with every answer.
+/// The flow control window starts at a sixteenth of this and doubles with each response.
 const WINDOW_MAX: u64 = 32 << 20;
 
-/// See the module's description.
+/// Delivery state of a push consumer.
 #[derive(Debug, Default)]
-pub(super) struct Push {
-    /// Somebody listens to the deliver subject.
+pub(super) struct PushState {
+    /// The deliver subject has a subscriber.
     pub(super) bound: bool,
     flow_control: bool,
     window: u64,
-    /// Bytes sent that no answer covers.
-    unanswered: u64,
-    /// The subject that an answer goes to, and the bytes that it covers.
-    asked: Option<(Box<[u8]>, u64)>,
+    /// Bytes sent and not yet covered by a flow control response.
+    unacked_bytes: u64,
+    /// Reply subject of the outstanding flow control request, and the bytes it covers.
+    outstanding: Option<(Box<[u8]>, u64)>,
     /// When the next heartbeat is due.
-    pub(super) beat_due_ns: i64,
-    /// Bytes that may be sent at once, what is left of them, and when that was.
+    pub(super) heartbeat_due_ns: i64,
+    /// Token bucket capacity in bytes. `tokens` is its level at `tokens_ns`.
     burst: f64,
     tokens: f64,
     tokens_ns: i64,
@@ -26,7 +26,7 @@ pub(super) struct Push {
     rate: f64,
 }
 
-impl Push {
+impl PushState {
     pub(super) fn new(config: &ConsumerConfig, burst: u64, now_ns: i64) -> Self {
         Self {
             flow_control: config.flow_control,
@@ -39,9 +39,9 @@ impl Push {
         }
     }
 
-    /// Whoever listens begins anew: what was sent before needs no answer.
-    pub(super) fn begin_again(&mut self) {
-        (self.window, self.unanswered, self.asked) = (WINDOW_MAX / 16, 0, None);
+    /// Resets flow control; earlier deliveries need no response.
+    pub(super) fn reset_window(&mut self) {
+        (self.window, self.unacked_bytes, self.outstanding) = (WINDOW_MAX / 16, 0, None);
     }
 
     /// Changes the rate: bits per second, 0 for no limit.
@@ -49,28 +49,28 @@ impl Push {
         self.rate = rate_bps as f64 / 8e9;
     }
 
-    /// True while an answer has to come first.
+    /// Returns whether delivery must wait for a flow control response.
     pub(super) fn is_stalled(&self) -> bool {
-        self.flow_control && self.unanswered > self.window
+        self.flow_control && self.unacked_bytes > self.window
     }
 
-    /// The subject that an answer is expected on.
-    pub(super) fn asked(&self) -> &[u8] {
-        self.asked.as_ref().map_or(&[], |(subject, _)| subject)
+    /// Returns the reply subject of the outstanding flow control request, or an empty slice.
+    pub(super) fn outstanding_reply(&self) -> &[u8] {
+        self.outstanding.as_ref().map_or(&[], |(subject, _)| subject)
     }
 
-    /// Counts a message; true when it is time to ask for an answer.
+    /// Accounts for a sent message. Returns true if a flow control request is due.
     #[inline]
-    pub(super) fn sent(&mut self, bytes: u64) -> bool {
+    pub(super) fn record_sent(&mut self, bytes: u64) -> bool {
         self.tokens -= bytes as f64;
         if !self.flow_control {
             return false;
         }
-        self.unanswered += bytes;
-        match &mut self.asked {
-            None => self.unanswered > self.window / 2,
+        self.unacked_bytes += bytes;
+        match &mut self.outstanding {
+            None => self.unacked_bytes > self.window / 2,
             Some((_, covered)) => {
-                if self.unanswered - *covered >= self.window {
+                if self.unacked_bytes - *covered >= self.window {
                     *covered += bytes;
                 }
                 false
@@ -78,25 +78,25 @@ impl Push {
         }
     }
 
-    /// Remembers where the answer is to come.
-    pub(super) fn ask(&mut self, subject: &[u8]) {
-        self.asked = Some((subject.into(), self.unanswered));
+    /// Records a flow control request with this reply subject.
+    pub(super) fn record_request(&mut self, subject: &[u8]) {
+        self.outstanding = Some((subject.into(), self.unacked_bytes));
     }
 
-    /// Takes an answer; false when it was not asked for.
-    pub(super) fn answered(&mut self, subject: &[u8]) -> bool {
-        if self.asked() != subject {
+    /// Handles a flow control response. Returns false if it does not match the outstanding request.
+    pub(super) fn handle_response(&mut self, subject: &[u8]) -> bool {
+        if self.outstanding_reply() != subject {
             return false;
         }
-        if let Some((_, covered)) = self.asked.take() {
-            self.unanswered = self.unanswered.saturating_sub(covered);
+        if let Some((_, covered)) = self.outstanding.take() {
+            self.unacked_bytes = self.unacked_bytes.saturating_sub(covered);
             self.window = (self.window * 2).min(WINDOW_MAX);
         }
         true
     }
 
-    /// When the rate allows the next message.
-    pub(super) fn rate_allows_ns(&mut self, now_ns: i64) -> i64 {
+    /// Returns when the rate limit allows the next message.
+    pub(super) fn next_send_ns(&mut self, now_ns: i64) -> i64 {
         if self.rate == 0.0 {
             return now_ns;
         }
@@ -114,25 +114,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_stalls_and_opens_as_the_reference_saw_it() {
+    fn flow_control_window_stalls_and_reopens() {
         let config = ConsumerConfig { flow_control: true, ..ConsumerConfig::default() };
-        let mut push = Push::new(&config, 0, 0);
-        let asked_after = (1..).find(|_| push.sent(50_000)).unwrap();
-        push.ask(b"$JS.FC.S.c.x");
-        assert_eq!(asked_after, 21);
-        let stalled_after = (22..).find(|_| !push.sent(50_000) && push.is_stalled()).unwrap();
+        let mut push = PushState::new(&config, 0, 0);
+        let requested_after = (1..).find(|_| push.record_sent(50_000)).unwrap();
+        push.record_request(b"$JS.FC.S.c.x");
+        assert_eq!(requested_after, 21);
+        let stalled_after = (22..).find(|_| !push.record_sent(50_000) && push.is_stalled()).unwrap();
         assert_eq!(stalled_after, 42);
-        assert!(!push.answered(b"other") && push.answered(b"$JS.FC.S.c.x") && !push.is_stalled());
-        assert!(!push.answered(b"$JS.FC.S.c.x"));
+        assert!(!push.handle_response(b"other") && push.handle_response(b"$JS.FC.S.c.x") && !push.is_stalled());
+        assert!(!push.handle_response(b"$JS.FC.S.c.x"));
     }
 
     #[test]
-    fn a_rate_lets_a_burst_through_and_then_waits() {
+    fn rate_limit_allows_burst_then_delays() {
         let config = ConsumerConfig { rate_limit_bps: 8_000, ..ConsumerConfig::default() };
-        let mut push = Push::new(&config, 500, 0);
-        assert_eq!(push.rate_allows_ns(0), 0);
-        push.sent(1500);
-        assert_eq!(push.rate_allows_ns(0), 1_000_000_001);
-        assert_eq!(push.rate_allows_ns(1_100_000_000), 1_100_000_000);
+        let mut push = PushState::new(&config, 500, 0);
+        assert_eq!(push.next_send_ns(0), 0);
+        push.record_sent(1500);
+        assert_eq!(push.next_send_ns(0), 1_000_000_001);
+        assert_eq!(push.next_send_ns(1_100_000_000), 1_100_000_000);
     }
 }

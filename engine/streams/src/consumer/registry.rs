@@ -1,56 +1,56 @@
-//! The consumers of a stream: by number, by name, by what they want, by when they want it.
+//! A stream's consumers, indexed by number, name, filter subject and next deadline.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 
-use natsfleet_core::fib::Patterns;
-use natsfleet_core::hash::{seeded, Seeded};
+use natsfleet_core::hash::{seeded_state, SeededState};
+use natsfleet_core::sublist::WildcardTrie;
 
-use super::request::NEVER;
-use super::{Consumer, Tools};
+use super::pull::NEVER;
+use super::{Consumer, ConsumerContext};
 use crate::entry::{push_string, Reader};
-use crate::store::{Blocks, Store};
-use crate::stream::{Effects, Setup};
+use crate::store::{BlockStorage, Store};
+use crate::stream::{Effects, StreamSetup};
 
-/// See the module's description.
+/// All consumers of one stream.
 #[derive(Debug)]
 pub(crate) struct Consumers {
-    list: HashMap<u32, Box<Consumer>, Seeded>,
+    list: HashMap<u32, Box<Consumer>, SeededState>,
     names: BTreeMap<String, u32>,
     next_number: u32,
-    /// Those without a filter.
-    everything: Vec<u32>,
-    /// The others, by pattern: numbers of `lists`.
-    patterns: Patterns,
+    /// Consumers without a filter.
+    unfiltered: Vec<u32>,
+    /// Maps filter subjects to indexes into `lists`.
+    filters: WildcardTrie,
     lists: Vec<Vec<u32>>,
     free_lists: Vec<u32>,
-    /// Those whose filter has changed: they may wait for acknowledgements of messages that it no longer matches.
+    /// Consumers whose filter changed. They may await acks for messages that no longer match.
     refiltered: BTreeSet<u32>,
-    /// Those that may have something to deliver.
+    /// Consumers that may have messages to deliver.
     ready: Vec<u32>,
-    /// Who is to be looked at when; entries may be out of date.
-    agenda: BinaryHeap<Reverse<(i64, u32)>>,
-    found: Vec<u32>,
+    /// Deadlines with their consumer number. Entries may be stale.
+    timers: BinaryHeap<Reverse<(i64, u32)>>,
+    matches: Vec<u32>,
 }
 
 impl Consumers {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            list: HashMap::with_hasher(seeded(seed)),
+            list: HashMap::with_hasher(seeded_state(seed)),
             names: BTreeMap::new(),
             next_number: 1,
-            everything: Vec::new(),
-            patterns: Patterns::new(seeded(seed)),
+            unfiltered: Vec::new(),
+            filters: WildcardTrie::new(seeded_state(seed)),
             lists: Vec::new(),
             free_lists: Vec::new(),
             refiltered: BTreeSet::new(),
             ready: Vec::new(),
-            agenda: BinaryHeap::new(),
-            found: Vec::new(),
+            timers: BinaryHeap::new(),
+            matches: Vec::new(),
         }
     }
 
-    /// The number of the next consumer: never one that there was before.
+    /// Returns the number for the next consumer. Numbers are never reused.
     pub(crate) fn next_number(&self) -> u32 {
         self.next_number
     }
@@ -59,8 +59,8 @@ impl Consumers {
         self.list.len()
     }
 
-    /// How many there are without those by which other streams copy this one.
-    pub(crate) fn listed(&self) -> usize {
+    /// Counts consumers, excluding the direct consumers of mirrors and sources.
+    pub(crate) fn visible_count(&self) -> usize {
         self.list.values().filter(|consumer| !consumer.config.direct).count()
     }
 
@@ -72,7 +72,7 @@ impl Consumers {
         self.list.get_mut(&number).map(|consumer| &mut **consumer)
     }
 
-    pub(crate) fn named(&mut self, name: &[u8]) -> Option<&mut Consumer> {
+    pub(crate) fn by_name(&mut self, name: &[u8]) -> Option<&mut Consumer> {
         let number = *self.names.get(std::str::from_utf8(name).ok()?)?;
         self.get_mut(number)
     }
@@ -86,20 +86,19 @@ impl Consumers {
         self.next_number = self.next_number.max(number + 1);
         self.names.insert(consumer.name.clone(), number);
         self.list.insert(number, Box::new(consumer));
-        self.enlist(number);
+        self.index_filters(number);
     }
 
-    /// Takes a consumer out; None when there is none of that name.
     pub(crate) fn remove(&mut self, name: &str) -> Option<Box<Consumer>> {
         let number = self.names.remove(name)?;
-        self.delist(number);
+        self.unindex_filters(number);
         self.refiltered.remove(&number);
         self.list.remove(&number)
     }
 
-    /// Changes what a consumer wants: `change` may give it another filter.
-    pub(crate) fn change(&mut self, number: u32, change: impl FnOnce(&mut Consumer)) {
-        self.delist(number);
+    /// Applies `change` to a consumer and reindexes its filters.
+    pub(crate) fn update(&mut self, number: u32, change: impl FnOnce(&mut Consumer)) {
+        self.unindex_filters(number);
         if let Some(consumer) = self.get_mut(number) {
             let before = consumer.config.clone();
             change(consumer);
@@ -107,18 +106,18 @@ impl Consumers {
                 self.refiltered.insert(number);
             }
         }
-        self.enlist(number);
+        self.index_filters(number);
         self.wake(number);
     }
 
-    fn enlist(&mut self, number: u32) {
+    fn index_filters(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
         if consumer.filter().is_all() {
-            self.everything.push(number);
+            self.unfiltered.push(number);
         }
-        for pattern in consumer.filter().patterns() {
+        for filter in consumer.filter().subjects() {
             let (lists, free) = (&mut self.lists, &mut self.free_lists);
-            let list = self.patterns.list_of(pattern, || {
+            let list = self.filters.get_or_insert_with(filter, || {
                 free.pop().unwrap_or_else(|| {
                     lists.push(Vec::new());
                     lists.len() as u32 - 1
@@ -130,41 +129,42 @@ impl Consumers {
         }
     }
 
-    fn delist(&mut self, number: u32) {
+    fn unindex_filters(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
-        self.everything.retain(|&other| other != number);
-        for pattern in consumer.filter().patterns() {
-            let at = self.patterns.list_of(pattern, || u32::MAX);
+        self.unfiltered.retain(|&other| other != number);
+        for filter in consumer.filter().subjects() {
+            let at = self.filters.get_or_insert_with(filter, || u32::MAX);
             let Some(list) = self.lists.get_mut(at as usize) else { continue };
             list.retain(|&other| other != number);
             if list.is_empty() {
-                self.patterns.remove(pattern);
+                self.filters.remove(filter);
                 self.free_lists.push(at);
             }
         }
     }
 
-    /// Calls `visit` for every consumer that wants messages of this subject.
+    /// Calls `visit` for each consumer whose filter matches `subject`.
     #[inline]
-    fn interested(&mut self, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
+    fn for_each_matching(&mut self, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
         if self.list.is_empty() {
             return;
         }
-        let mut found = std::mem::take(&mut self.found);
-        found.extend_from_slice(&self.everything);
+        let mut matches = std::mem::take(&mut self.matches);
+        matches.extend_from_slice(&self.unfiltered);
         let lists = &self.lists;
-        self.patterns.matching(subject, &mut |list| found.extend(lists.get(list as usize).into_iter().flatten()));
-        for number in found.drain(..) {
+        self.filters
+            .for_each_match(subject, &mut |list| matches.extend(lists.get(list as usize).into_iter().flatten()));
+        for number in matches.drain(..) {
             if let Some(consumer) = self.list.get_mut(&number) {
                 visit(consumer);
             }
         }
-        self.found = found;
+        self.matches = matches;
     }
 
-    /// Calls `visit` for every consumer that wants this message's subject, or has delivered the message under an earlier filter.
-    pub(crate) fn concerned(&mut self, seq: u64, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
-        self.interested(subject, &mut visit);
+    /// Calls `visit` for each consumer that matches `subject` or delivered the message under an earlier filter.
+    pub(crate) fn for_each_affected(&mut self, seq: u64, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
+        self.for_each_matching(subject, &mut visit);
         for number in &self.refiltered {
             let Some(consumer) = self.list.get_mut(number) else { continue };
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
@@ -174,14 +174,14 @@ impl Consumers {
     }
 
     /// Whether any consumer needs the message. The same on every replica.
-    pub(crate) fn need(&mut self, seq: u64, subject: &[u8]) -> bool {
+    pub(crate) fn any_needs(&mut self, seq: u64, subject: &[u8]) -> bool {
         let mut is_needed = false;
-        self.concerned(seq, subject, |consumer| is_needed |= consumer.position.holds(seq));
+        self.for_each_affected(seq, subject, |consumer| is_needed |= consumer.position.needs(seq));
         is_needed
     }
 
     /// After a restart: finds the consumers with unacknowledged messages outside their filter.
-    pub(crate) fn find_refiltered<B: Blocks>(&mut self, store: &Store<B>) {
+    pub(crate) fn find_refiltered<B: BlockStorage>(&mut self, store: &Store<B>) {
         let refiltered = self.list.values().filter(|consumer| {
             let mut subjects =
                 consumer.position.unacknowledged().filter_map(|seq| store.subject(store.subject_of(seq)?));
@@ -191,71 +191,71 @@ impl Consumers {
     }
 
     /// Appends what replicas must agree on, for a digest.
-    pub(crate) fn describe(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write_digest(&self, out: &mut Vec<u8>) {
         for consumer in self.names.values().filter_map(|number| self.list.get(number)) {
             let position = &consumer.position;
             push_string(out, consumer.name.as_bytes());
-            let numbers = [position.life.into(), position.agreed.consumer, position.agreed.stream];
+            let numbers = [position.generation.into(), position.committed.consumer, position.committed.stream];
             out.extend(numbers.into_iter().chain(position.unacknowledged()).flat_map(u64::to_le_bytes));
         }
     }
 
-    /// A message was stored.
+    /// Notifies matching consumers of a newly stored message.
     #[inline]
-    pub(crate) fn stored(&mut self, subject: &[u8], leads: bool) {
+    pub(crate) fn on_stored(&mut self, subject: &[u8], is_leader: bool) {
         if self.list.is_empty() {
             return;
         }
         let mut ready = std::mem::take(&mut self.ready);
-        self.interested(subject, |consumer| {
-            consumer.stored();
-            if leads && !consumer.work.queued {
-                consumer.work.queued = true;
+        self.for_each_matching(subject, |consumer| {
+            consumer.on_stored();
+            if is_leader && !consumer.leader.queued {
+                consumer.leader.queued = true;
                 ready.push(consumer.number);
             }
         });
         self.ready = ready;
     }
 
-    /// A consumer may have something to deliver.
+    /// Adds a consumer to the ready list.
     pub(crate) fn wake(&mut self, number: u32) {
-        if let Some(consumer) = self.list.get_mut(&number).filter(|consumer| !consumer.work.queued) {
-            consumer.work.queued = true;
+        if let Some(consumer) = self.list.get_mut(&number).filter(|consumer| !consumer.leader.queued) {
+            consumer.leader.queued = true;
             self.ready.push(number);
         }
     }
 
     /// Starts or stops delivering.
-    pub(crate) fn lead(&mut self, leads: bool, setup: &Setup, now_ns: i64) {
+    pub(crate) fn set_leader(&mut self, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
         self.ready.clear();
-        self.agenda.clear();
+        self.timers.clear();
         let mut numbers: Vec<u32> = self.list.keys().copied().collect();
         numbers.sort_unstable();
         for number in numbers {
-            self.lead_one(number, leads, setup, now_ns);
+            self.set_consumer_leader(number, is_leader, setup, now_ns);
         }
     }
 
-    /// The same for one that is new.
-    pub(crate) fn lead_one(&mut self, number: u32, leads: bool, setup: &Setup, now_ns: i64) {
+    /// Starts or stops delivery for one consumer.
+    pub(crate) fn set_consumer_leader(&mut self, number: u32, is_leader: bool, setup: &StreamSetup, now_ns: i64) {
         if let Some(consumer) = self.get_mut(number) {
-            consumer.lead(leads, setup, now_ns);
+            consumer.set_leader(is_leader, setup, now_ns);
         }
-        if leads {
+        if is_leader {
             self.wake(number);
         }
     }
 
-    /// Every consumer that may delivers, each a bounded number of bytes.
-    pub(crate) fn deliver<B: Blocks>(&mut self, tools: &mut Tools<'_, B>) {
+    /// Lets each ready consumer deliver up to its byte budget.
+    pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         if self.ready.is_empty() {
             return;
         }
         let mut ready = std::mem::take(&mut self.ready);
         for number in ready.drain(..) {
             let Some(consumer) = self.list.get_mut(&number) else { continue };
-            consumer.work.queued = consumer.deliver(tools);
-            if consumer.work.queued {
+            consumer.leader.queued = consumer.deliver(ctx);
+            if consumer.leader.queued {
                 self.ready.push(number);
             }
             self.schedule(number);
@@ -265,7 +265,7 @@ impl Consumers {
         }
     }
 
-    /// True when somebody has more to deliver at once.
+    /// Returns whether any consumer is ready to deliver.
     pub(crate) fn is_busy(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -273,32 +273,32 @@ impl Consumers {
     fn schedule(&mut self, number: u32) {
         let Some(consumer) = self.list.get_mut(&number) else { return };
         let due_ns = consumer.due_ns();
-        if due_ns < consumer.work.scheduled_ns {
-            consumer.work.scheduled_ns = due_ns;
-            self.agenda.push(Reverse((due_ns, number)));
+        if due_ns < consumer.leader.scheduled_ns {
+            consumer.leader.scheduled_ns = due_ns;
+            self.timers.push(Reverse((due_ns, number)));
         }
     }
 
-    /// When `tick` has something to do.
+    /// Returns the next deadline for `tick`.
     pub(crate) fn due_ns(&self) -> i64 {
-        self.agenda.peek().map_or(NEVER, |Reverse((due_ns, _))| *due_ns)
+        self.timers.peek().map_or(NEVER, |Reverse((due_ns, _))| *due_ns)
     }
 
-    /// Does what is due.
-    pub(crate) fn tick<B: Blocks>(&mut self, tools: &mut Tools<'_, B>) {
-        while self.due_ns() <= tools.now_ns {
-            let Some(Reverse((due_ns, number))) = self.agenda.pop() else { return };
+    /// Runs the timers that are due.
+    pub(crate) fn tick<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        while self.due_ns() <= ctx.now_ns {
+            let Some(Reverse((due_ns, number))) = self.timers.pop() else { return };
             let Some(consumer) = self.list.get_mut(&number) else { continue };
-            if consumer.work.scheduled_ns != due_ns {
+            if consumer.leader.scheduled_ns != due_ns {
                 continue;
             }
-            consumer.work.scheduled_ns = NEVER;
-            consumer.tick(tools);
-            self.wake(number); // it is scheduled again once it has delivered
+            consumer.leader.scheduled_ns = NEVER;
+            consumer.tick(ctx);
+            self.wake(number); // `deliver` reschedules it
         }
     }
 
-    /// Puts into the log what all have delivered.
+    /// Proposes the unrecorded deliveries of all consumers.
     pub(crate) fn record_deliveries(&mut self, out: &mut Effects) {
         for number in self.names.values() {
             if let Some(consumer) = self.list.get_mut(number) {
@@ -307,9 +307,9 @@ impl Consumers {
         }
     }
 
-    /// Ends the requests of all.
-    pub(crate) fn dismiss(&mut self, status: &str, account: u32, out: &mut Effects) {
-        self.iter_mut().for_each(|consumer| consumer.dismiss(status, account, out));
+    /// Ends all pull requests with `status`.
+    pub(crate) fn cancel_requests(&mut self, status: &str, account: u32, out: &mut Effects) {
+        self.iter_mut().for_each(|consumer| consumer.cancel_requests(status, account, out));
     }
 
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
@@ -318,7 +318,7 @@ impl Consumers {
         self.names.values().filter_map(|number| self.list.get(number)).for_each(|consumer| consumer.save(out));
     }
 
-    pub(crate) fn restore(&mut self, rest: &mut Reader<'_>, setup: &Setup) -> Option<()> {
+    pub(crate) fn restore(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {
         let next_number = rest.u32()?;
         for _ in 0..rest.u32()? {
             self.add(Consumer::restore(rest, setup)?);

@@ -1,18 +1,18 @@
-//! Messages without payload that tell a client what became of its request.
+//! Header-only status messages sent to consumer clients.
 
 use crate::stream::headers::{push_line, push_number};
 use crate::stream::{Address, Effects};
 
-/// Messages and bytes that a request still wanted.
-pub(super) type Rest = (u64, u64);
+/// Messages and bytes remaining in a pull request.
+pub(super) type Remaining = (u64, u64);
 
 /// Sends a status such as `404 No Messages`.
-pub(super) fn send(out: &mut Effects, account: u32, to: &[u8], status: &str, rest: Option<Rest>) {
-    let mut sending = out.sending(Address { account, watch: 0 });
-    sending.subject(|out| out.extend_from_slice(to));
-    sending.headers(|out| {
-        first_line(out, status);
-        if let Some((messages, bytes)) = rest {
+pub(super) fn send(out: &mut Effects, account: u32, to: &[u8], status: &str, remaining: Option<Remaining>) {
+    let mut builder = out.begin_message(Address { account, watch: 0 });
+    builder.subject(|out| out.extend_from_slice(to));
+    builder.headers(|out| {
+        push_status_line(out, status);
+        if let Some((messages, bytes)) = remaining {
             push_number(out, "Nats-Pending-Messages", messages);
             push_number(out, "Nats-Pending-Bytes", bytes);
         }
@@ -20,12 +20,18 @@ pub(super) fn send(out: &mut Effects, account: u32, to: &[u8], status: &str, res
     });
 }
 
-/// Tells that there is nothing new; `stalled` is the flow control subject that waits for an answer.
-pub(super) fn heartbeat(out: &mut Effects, account: u32, to: &[u8], last: super::position::Pair, stalled: &[u8]) {
-    let mut sending = out.sending(Address { account, watch: 0 });
-    sending.subject(|out| out.extend_from_slice(to));
-    sending.headers(|out| {
-        first_line(out, "100 Idle Heartbeat");
+/// Sends an idle heartbeat. `stalled` is the reply subject of an outstanding flow control request, if any.
+pub(super) fn send_heartbeat(
+    out: &mut Effects,
+    account: u32,
+    to: &[u8],
+    last: super::position::SequencePair,
+    stalled: &[u8],
+) {
+    let mut builder = out.begin_message(Address { account, watch: 0 });
+    builder.subject(|out| out.extend_from_slice(to));
+    builder.headers(|out| {
+        push_status_line(out, "100 Idle Heartbeat");
         push_number(out, "Nats-Last-Consumer", last.consumer);
         push_number(out, "Nats-Last-Stream", last.stream);
         if !stalled.is_empty() {
@@ -35,18 +41,18 @@ pub(super) fn heartbeat(out: &mut Effects, account: u32, to: &[u8], last: super:
     });
 }
 
-/// Asks to publish to `answer` once everything before has been processed.
-pub(super) fn flow_control(out: &mut Effects, account: u32, to: &[u8], answer: &[u8]) {
-    let mut sending = out.sending(Address { account, watch: 0 });
-    sending.subject(|out| out.extend_from_slice(to));
-    sending.reply(|out| out.extend_from_slice(answer));
-    sending.headers(|out| {
-        first_line(out, "100 FlowControl Request");
+/// Asks the client to publish to `reply` once it has processed all earlier messages.
+pub(super) fn send_flow_control(out: &mut Effects, account: u32, to: &[u8], reply: &[u8]) {
+    let mut builder = out.begin_message(Address { account, watch: 0 });
+    builder.subject(|out| out.extend_from_slice(to));
+    builder.reply(|out| out.extend_from_slice(reply));
+    builder.headers(|out| {
+        push_status_line(out, "100 FlowControl Request");
         out.extend_from_slice(b"\r\n");
     });
 }
 
-fn first_line(out: &mut Vec<u8>, status: &str) {
+fn push_status_line(out: &mut Vec<u8>, status: &str) {
     for part in [&b"NATS/1.0 "[..], status.as_bytes(), b"\r\n"] {
         out.extend_from_slice(part);
     }

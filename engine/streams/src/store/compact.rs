@@ -1,20 +1,20 @@
-//! Blocks that are mostly empty, or small, become one.
+//! Compaction: merges small or mostly empty blocks.
 
-use super::files::{Blocks, Name};
+use super::files::{BlockStorage, FileName};
 use super::record::Message;
 use super::segment::{Segment, SLOTS_MAX};
 use super::tail::Tail;
 use super::Store;
 
-/// New blocks written per checkpoint.
+/// Maximum compactions per checkpoint.
 pub(super) const RUNS_MAX: usize = 4;
-/// Blocks that become one, at most.
+/// Maximum blocks merged into one.
 const BLOCKS_MAX: usize = 64;
 
-impl<B: Blocks> Store<B> {
-    /// Writes the messages of some blocks into a new one; false when nothing is worth it.
-    pub(super) fn compact_some(&mut self) -> bool {
-        let Some(run) = self.worth_compacting() else { return false };
+impl<B: BlockStorage> Store<B> {
+    /// Rewrites the live messages of adjacent blocks into a new one. Returns false if nothing was compacted.
+    pub(super) fn compact_once(&mut self) -> bool {
+        let Some(run) = self.find_compaction_range() else { return false };
         let block = self.next_block;
         let Some(first) = self.segments.get(run.start).map(|segment| (segment.first, segment.first_time_ns)) else {
             return false;
@@ -26,13 +26,13 @@ impl<B: Blocks> Store<B> {
             let slots = self.segments.get(at).map_or(0, Segment::slots);
             for slot in 0..slots {
                 let Some(segment) = self.segments.get(at) else { return false };
-                let (seq, id, length) = (segment.seq(slot), segment.subject(slot), segment.place(slot).1);
-                let link = segment.linked(slot);
+                let (seq, id, length) = (segment.seq(slot), segment.subject(slot), segment.extent(slot).1);
+                let link = segment.next_in_subject(slot);
                 if self.subject_of(seq).is_none() {
                     continue;
                 }
                 let Some(message) = self.message(seq) else {
-                    return false; // a damaged message stays where it is, and so do its neighbours
+                    return false; // leave blocks with a corrupt message untouched
                 };
                 for (copy, part) in
                     [(&mut subject, message.subject), (&mut headers, message.headers), (&mut payload, message.payload)]
@@ -42,48 +42,48 @@ impl<B: Blocks> Store<B> {
                 }
                 let time_ns = message.time_ns;
                 tail.push(Message { seq, time_ns, subject: &subject, headers: &headers, payload: &payload });
-                new.push_apart(seq, id, new.end, length);
+                new.push_sparse(seq, id, new.end, length);
                 if let Some(next) = link {
                     new.link(new.slots() - 1, next);
                 }
             }
         }
         if tail.write(&mut self.blocks).is_err() {
-            // The checkpoint goes on without compaction: on a full disk it is what makes room.
-            let _removed = self.blocks.remove(Name::Block(block));
+            // Checkpoint without compacting: on a full disk, the checkpoint is what frees space.
+            let _removed = self.blocks.remove(FileName::Block(block));
             self.next_block += 1;
             return false;
         }
         self.next_block += 1;
         self.dirty.push(block);
-        new.close_up();
+        new.make_dense();
         new.shrink();
         let old: Vec<Segment> = self.segments.drain(run.clone()).collect();
-        old.iter().for_each(|segment| self.depart(segment));
+        old.iter().for_each(|segment| self.retire_segment(segment));
         self.segments.insert(run.start, new);
         true
     }
 
-    /// Neighbouring blocks whose messages fit into half a block, if that gives back a block or half of the bytes.
-    fn worth_compacting(&self) -> Option<std::ops::Range<usize>> {
-        let sealed = self.segments.len() - usize::from(self.writes && !self.segments.is_empty());
+    /// Finds adjacent blocks whose live messages fit in half a block, if merging frees a block or half of the bytes.
+    fn find_compaction_range(&self) -> Option<std::ops::Range<usize>> {
+        let sealed = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
         let mut start = 0;
         while start < sealed {
             let first = self.segments.get(start)?.first;
-            let (mut end, mut slots, mut live, mut all) = (start, 0, 0, 0);
+            let (mut end, mut slots, mut live, mut total) = (start, 0, 0, 0);
             for segment in self.segments.range(start..sealed).take(BLOCKS_MAX) {
-                let fits = live + segment.live_bytes <= u64::from(self.layout.block_bytes) / 2
+                let fits = live + segment.live_bytes <= u64::from(self.options.block_bytes) / 2
                     && slots + segment.live as usize <= SLOTS_MAX / 2
-                    && segment.after() - first < u64::from(u32::MAX);
+                    && segment.end_seq() - first < u64::from(u32::MAX);
                 if !fits {
                     break;
                 }
                 live += segment.live_bytes;
-                all += u64::from(segment.end);
+                total += u64::from(segment.end);
                 slots += segment.live as usize;
                 end += 1;
             }
-            if end - start > 1 || (end > start && live * 2 < all && all > u64::from(self.layout.block_bytes) / 8) {
+            if end - start > 1 || (end > start && live * 2 < total && total > u64::from(self.options.block_bytes) / 8) {
                 return Some(start..end);
             }
             start = end.max(start + 1);

@@ -1,117 +1,118 @@
-//! A store for another node: the files of a checkpoint, piece by piece.
+//! Snapshot export and import: a checkpoint's files, in chunks.
 //!
-//! Blocks are never written again, so they can be read while the store goes on; files that are not needed any more stay until
-//! the export is over. Who has all pieces opens them as a store of its own.
+//! Blocks are append-only, so they can be exported while the store is in use. Obsolete files are kept until the export
+//! ends. The receiver opens the complete set of files as its own store.
 //!
-//! A block is looked at before it goes: what cannot be read here must not take the place of what others can read.
+//! Each block is verified before it is sent, so local corruption cannot replace another replica's intact data.
 
-use super::files::{Blocks, Name, StorageFault};
-use super::{packed, Store};
+use super::files::{BlockStorage, FileName, StorageError};
+use super::{compression, Store};
 use crate::entry::Reader;
 
-/// An export on its way.
+/// An export in progress.
 #[derive(Debug)]
 pub struct Export {
-    /// The state file as it was: the next checkpoints write it anew.
+    /// A copy of the state file, which later checkpoints overwrite.
     state: Vec<u8>,
-    files: Vec<(Name, u64)>,
+    files: Vec<(FileName, u64)>,
     offset: u64,
 }
 
-impl<B: Blocks> Store<B> {
-    /// Starts with a checkpoint that has `extra` of the caller. [`Store::end_export`] has to follow.
-    pub fn export(&mut self, extra: &[u8]) -> Result<Export, StorageFault> {
+impl<B: BlockStorage> Store<B> {
+    /// Starts an export with a checkpoint that includes `extra`. Must be followed by [`Store::end_export`].
+    pub fn export(&mut self, extra: &[u8]) -> Result<Export, StorageError> {
         self.write_checkpoint(extra)?;
         self.exports += 1;
-        let state = Name::State(((self.checkpoints - 1) % 2) as u8);
+        let state = FileName::State(((self.checkpoints - 1) % 2) as u8);
         let length = self.blocks.list()?.into_iter().find(|(name, _)| *name == state).map_or(0, |(_, length)| length);
         let mut bytes = vec![0; length as usize];
         self.blocks.read(state, 0, &mut bytes)?;
-        // From the last to the first: the state comes last, so that nothing can be opened before it is whole.
+        // Files are sent in reverse order. The state file goes last, so an incomplete import cannot be opened.
         let mut files = vec![(state, length)];
         for segment in &self.segments {
-            files.push((Name::Block(segment.block), u64::from(segment.end)));
+            files.push((FileName::Block(segment.block), u64::from(segment.end)));
             if segment.indexed {
-                files.push((Name::Index(segment.block), segment.slots() as u64 * 8 + 4));
+                files.push((FileName::Index(segment.block), segment.slots() as u64 * 8 + 4));
             }
         }
         Ok(Export { state: bytes, files, offset: 0 })
     }
 
-    /// The next piece, with at most so many bytes of a file; None after the last. A fault when messages are found that
-    /// cannot be read; [`Store::lost`] has them then, and another export gives them as lost.
-    pub fn next_piece(&mut self, export: &mut Export, bytes_max: usize) -> Result<Option<Vec<u8>>, StorageFault> {
+    /// Returns the next chunk with at most `bytes_max` file bytes, or `None` at the end. Fails on newly found corrupt
+    /// messages; they are added to [`Store::lost`], and the next export marks them as lost.
+    pub fn next_chunk(&mut self, export: &mut Export, bytes_max: usize) -> Result<Option<Vec<u8>>, StorageError> {
         while let Some(&(name, length)) = export.files.last() {
             if export.offset >= length {
                 export.files.pop();
                 export.offset = 0;
                 continue;
             }
-            if let (Name::Block(block), 0) = (name, export.offset) {
-                self.check(block)?;
+            if let (FileName::Block(block), 0) = (name, export.offset) {
+                self.verify_block(block)?;
             }
             let size = (length - export.offset).min(bytes_max.max(1) as u64) as usize;
             let (kind, number) = match name {
-                Name::Block(number) | Name::Packed(number) => (0, number),
-                Name::Index(number) => (1, number),
-                Name::State(number) => (2, u64::from(number)),
+                FileName::Block(number) | FileName::Compressed(number) => (0, number),
+                FileName::Index(number) => (1, number),
+                FileName::State(number) => (2, u64::from(number)),
             };
-            let mut piece = vec![kind];
-            piece.extend_from_slice(&number.to_le_bytes());
-            piece.extend_from_slice(&export.offset.to_le_bytes());
-            let head = piece.len();
-            piece.resize(head + size, 0);
-            let into = piece.get_mut(head..).unwrap_or(&mut []);
+            let mut chunk = vec![kind];
+            chunk.extend_from_slice(&number.to_le_bytes());
+            chunk.extend_from_slice(&export.offset.to_le_bytes());
+            let header_len = chunk.len();
+            chunk.resize(header_len + size, 0);
+            let buffer = chunk.get_mut(header_len..).unwrap_or(&mut []);
             let missing = |fault| match fault {
-                StorageFault::Missing => {
-                    StorageFault::Failed(format!("{name} has no {size} bytes from {} on", export.offset))
-                }
+                StorageError::Missing => StorageError::Failed(format!(
+                    "{name} is missing or truncated: cannot read {size} bytes at offset {}",
+                    export.offset
+                )),
                 other => other,
             };
             match (name, export.state.get(export.offset as usize..export.offset as usize + size)) {
-                (Name::State(_), Some(state)) => into.copy_from_slice(state),
-                (Name::Block(block), _) => {
-                    let packed = self.packed.contains(&block);
-                    packed::read(&self.blocks, (block, packed), export.offset, into).map_err(missing)?;
+                (FileName::State(_), Some(state)) => buffer.copy_from_slice(state),
+                (FileName::Block(block), _) => {
+                    let compressed = self.compressed.contains(&block);
+                    compression::read(&self.blocks, (block, compressed), export.offset, buffer).map_err(missing)?;
                 }
-                _ => self.blocks.read(name, export.offset, into).map_err(missing)?,
+                _ => self.blocks.read(name, export.offset, buffer).map_err(missing)?,
             }
             export.offset += size as u64;
-            return Ok(Some(piece));
+            return Ok(Some(chunk));
         }
         Ok(None)
     }
 
-    /// Reads all messages of a block.
-    fn check(&mut self, block: u64) -> Result<(), StorageFault> {
-        self.pages.forget(block);
+    /// Reads every message of a block to detect corruption.
+    fn verify_block(&mut self, block: u64) -> Result<(), StorageError> {
+        self.pages.invalidate(block);
         let segment = self.segments.iter().find(|segment| segment.block == block);
         let seqs =
             segment.map_or_else(Vec::new, |segment| (0..segment.slots()).map(|slot| segment.seq(slot)).collect());
-        let known = self.lost.len();
+        let lost_before = self.lost.len();
         for seq in seqs {
             let _read = self.message(seq);
         }
-        match self.lost.len() - known {
+        match self.lost.len() - lost_before {
             0 => Ok(()),
-            lost => Err(StorageFault::Failed(format!("{lost} messages cannot be read"))),
+            lost => Err(StorageError::Failed(format!("{lost} messages cannot be read"))),
         }
     }
 
-    /// Lets files go again.
+    /// Ends an export, allowing obsolete files to be deleted.
     pub fn end_export(&mut self, _export: Export) {
         self.exports = self.exports.saturating_sub(1);
     }
 }
 
-/// Puts a piece of an export into files that were empty at first; false when it is none.
-pub fn import<B: Blocks>(blocks: &mut B, piece: &[u8]) -> Result<bool, StorageFault> {
-    let mut rest = Reader(piece);
+/// Writes an exported chunk into initially empty storage. Returns false if the chunk is malformed.
+pub fn import<B: BlockStorage>(blocks: &mut B, chunk: &[u8]) -> Result<bool, StorageError> {
+    let mut rest = Reader(chunk);
     let (Some(kind), Some(number), Some(offset)) = (rest.u8(), rest.u64(), rest.u64()) else { return Ok(false) };
     let name = match kind {
-        0 => Name::Block(number),
-        1 => Name::Index(number),
-        2 => Name::State(number as u8),
+        0 => FileName::Block(number),
+        1 => FileName::Index(number),
+        2 => FileName::State(number as u8),
         _ => return Ok(false),
     };
     blocks.write(name, offset, rest.0)?;

@@ -1,40 +1,40 @@
-//! Where the bytes of a stream are kept: a few named files, real ones, in memory, or faulty ones of a simulation.
+//! The storage interface for a stream's files: on disk, in memory or simulated.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A file of one stream.
+/// Identifies one of a stream's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Name {
-    /// Messages, written from front to end. Never written again after a restart.
+pub enum FileName {
+    /// An append-only message block. Never appended to after a restart.
     Block(u64),
-    /// The messages of a full block, compressed (`packed`).
-    Packed(u64),
-    /// Where the messages of a full block are.
+    /// A full block, compressed with S2.
+    Compressed(u64),
+    /// The message index of a full block.
     Index(u64),
-    /// Everything else, as it was at a checkpoint. There are two, written in turn.
+    /// A checkpoint. Two state files are written alternately.
     State(u8),
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for FileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Block(number) => write!(f, "{number}.blk"),
-            Self::Packed(number) => write!(f, "{number}.s2"),
+            Self::Compressed(number) => write!(f, "{number}.s2"),
             Self::Index(number) => write!(f, "{number}.idx"),
             Self::State(number) => write!(f, "state.{number}"),
         }
     }
 }
 
-impl Name {
-    /// The file that is called so; None for any other, which is none of the stream's.
+impl FileName {
+    /// Parses a file name. Returns `None` if it is not a stream file.
     pub fn parse(text: &str) -> Option<Self> {
         if let Some(number) = text.strip_suffix(".blk") {
             return number.parse().ok().map(Self::Block);
         }
         if let Some(number) = text.strip_suffix(".s2") {
-            return number.parse().ok().map(Self::Packed);
+            return number.parse().ok().map(Self::Compressed);
         }
         if let Some(number) = text.strip_suffix(".idx") {
             return number.parse().ok().map(Self::Index);
@@ -45,52 +45,52 @@ impl Name {
 
 /// Why a file could not be written or read.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum StorageFault {
-    /// No room left.
+pub enum StorageError {
+    /// The disk is full.
     Full,
-    /// There is no such file, or it is shorter.
+    /// The file does not exist or is too short.
     Missing,
-    /// The file may well be intact: the system lacks descriptors or memory, denies access, or the format is a later one.
+    /// The file may be intact: the system is out of descriptors or memory, access is denied, or the format is newer.
     Unavailable(String),
-    /// Anything else, in the system's words.
+    /// Any other error, with its message.
     Failed(String),
 }
 
-impl fmt::Display for StorageFault {
+impl fmt::Display for StorageError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full => f.write_str("no space left"),
             Self::Missing => f.write_str("missing or too short"),
-            Self::Failed(why) | Self::Unavailable(why) => f.write_str(why),
+            Self::Failed(reason) | Self::Unavailable(reason) => f.write_str(reason),
         }
     }
 }
 
-impl std::error::Error for StorageFault {}
+impl std::error::Error for StorageError {}
 
-/// The files of one stream. Nothing may be lost but what was written since the last `sync` of the file.
-pub trait Blocks {
-    /// Writes at `offset`, which is where the file ends or, after a fault, before that. Makes the file. From 0 on it is a new one.
-    fn write(&mut self, name: Name, offset: u64, bytes: &[u8]) -> Result<(), StorageFault>;
-    /// The file will have about so many bytes: in memory it need not move then while it grows.
-    fn foresee(&mut self, _name: Name, _bytes: usize) {}
-    /// Fills `into` from `offset` on.
-    fn read(&self, name: Name, offset: u64, into: &mut [u8]) -> Result<(), StorageFault>;
-    /// Makes a part unreadable, on the disk, too.
-    fn erase(&mut self, name: Name, offset: u64, bytes: usize) -> Result<(), StorageFault> {
+/// Storage for one stream's files. Only data written since a file's last `sync` may be lost.
+pub trait BlockStorage {
+    /// Writes at `offset`: the end of the file, or earlier when retrying after an error. Creates the file if needed;
+    /// offset 0 starts it anew.
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError>;
+    /// Hints at the file's final size, so that in-memory storage can avoid reallocation.
+    fn reserve(&mut self, _name: FileName, _bytes: usize) {}
+    /// Fills `buffer` from `offset`.
+    fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError>;
+    /// Overwrites a range so that it cannot be recovered from disk.
+    fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
         self.write(name, offset, &vec![0; bytes])
     }
-    /// Returns when all that was written is on disk, and so is the file's name.
-    fn sync(&mut self, name: Name) -> Result<(), StorageFault>;
-    /// Puts `bytes` in the place of the whole file: afterwards, whatever happens, there is the old one or the new one.
-    /// On disk when it returns.
-    fn replace(&mut self, name: Name, bytes: &[u8]) -> Result<(), StorageFault>;
-    /// Removes the file; no fault if there is none.
-    fn remove(&mut self, name: Name) -> Result<(), StorageFault>;
+    /// Makes the file's data and directory entry durable.
+    fn sync(&mut self, name: FileName) -> Result<(), StorageError>;
+    /// Atomically and durably replaces the whole file.
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError>;
+    /// Removes the file. A missing file is not an error.
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError>;
     /// All files with their lengths.
-    fn list(&self) -> Result<Vec<(Name, u64)>, StorageFault>;
-    /// The bytes of a file that is in memory anyway: then nothing is copied to read it.
-    fn resident(&self, _name: Name) -> Option<&[u8]> {
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError>;
+    /// Returns the file's bytes if they are in memory, for zero-copy reads.
+    fn resident(&self, _name: FileName) -> Option<&[u8]> {
         None
     }
 }
@@ -98,15 +98,15 @@ pub trait Blocks {
 /// Files in memory: for memory streams, tests and simulations.
 #[derive(Debug, Clone, Default)]
 pub struct MemoryBlocks {
-    files: BTreeMap<Name, Vec<u8>>,
+    files: BTreeMap<FileName, Vec<u8>>,
 }
 
-impl Blocks for MemoryBlocks {
-    fn foresee(&mut self, name: Name, bytes: usize) {
+impl BlockStorage for MemoryBlocks {
+    fn reserve(&mut self, name: FileName, bytes: usize) {
         self.files.entry(name).or_default().reserve_exact(bytes);
     }
 
-    fn write(&mut self, name: Name, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         let file = self.files.entry(name).or_default();
         let offset = offset as usize;
         if offset == file.len() {
@@ -117,36 +117,36 @@ impl Blocks for MemoryBlocks {
         if file.len() < end {
             file.resize(end, 0);
         }
-        file.get_mut(offset..end).ok_or(StorageFault::Missing)?.copy_from_slice(bytes);
+        file.get_mut(offset..end).ok_or(StorageError::Missing)?.copy_from_slice(bytes);
         Ok(())
     }
 
-    fn read(&self, name: Name, offset: u64, into: &mut [u8]) -> Result<(), StorageFault> {
-        let file = self.files.get(&name).ok_or(StorageFault::Missing)?;
+    fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
+        let file = self.files.get(&name).ok_or(StorageError::Missing)?;
         let offset = offset as usize;
-        into.copy_from_slice(file.get(offset..offset + into.len()).ok_or(StorageFault::Missing)?);
+        buffer.copy_from_slice(file.get(offset..offset + buffer.len()).ok_or(StorageError::Missing)?);
         Ok(())
     }
 
-    fn sync(&mut self, _name: Name) -> Result<(), StorageFault> {
+    fn sync(&mut self, _name: FileName) -> Result<(), StorageError> {
         Ok(())
     }
 
-    fn replace(&mut self, name: Name, bytes: &[u8]) -> Result<(), StorageFault> {
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
         self.files.insert(name, bytes.to_vec());
         Ok(())
     }
 
-    fn remove(&mut self, name: Name) -> Result<(), StorageFault> {
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         self.files.remove(&name);
         Ok(())
     }
 
-    fn list(&self) -> Result<Vec<(Name, u64)>, StorageFault> {
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         Ok(self.files.iter().map(|(&name, file)| (name, file.len() as u64)).collect())
     }
 
-    fn resident(&self, name: Name) -> Option<&[u8]> {
+    fn resident(&self, name: FileName) -> Option<&[u8]> {
         self.files.get(&name).map(Vec::as_slice)
     }
 }
@@ -156,12 +156,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
-        for name in [Name::Block(0), Name::Block(u64::MAX), Name::Packed(3), Name::Index(7), Name::State(1)] {
-            assert_eq!(Name::parse(&name.to_string()), Some(name));
+    fn file_names_round_trip() {
+        for name in [
+            FileName::Block(0),
+            FileName::Block(u64::MAX),
+            FileName::Compressed(3),
+            FileName::Index(7),
+            FileName::State(1),
+        ] {
+            assert_eq!(FileName::parse(&name.to_string()), Some(name));
         }
         for other in ["", "x.blk", "1.bl", "state.300", "state"] {
-            assert_eq!(Name::parse(other), None, "{other}");
+            assert_eq!(FileName::parse(other), None, "{other}");
         }
     }
 }

@@ -1,79 +1,84 @@
-//! Which messages somebody wants: subjects with wildcards, several of them, or all.
+//! Subject filters for message lookups.
 
 use natsfleet_core::subject;
 
 use super::subjects::SubjectId;
 
-/// What is remembered about a subject.
-const WANTED: u8 = 2;
-const UNWANTED: u8 = 1;
+/// Cached match results.
+const MATCH: u8 = 2;
+const NO_MATCH: u8 = 1;
 
-/// See the module's description.
+/// A set of filter subjects, which may contain wildcards.
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
-    patterns: Vec<Box<[u8]>>,
+    subjects: Vec<Box<[u8]>>,
     literal: bool,
-    /// By number of a subject: whether it is wanted, as long as numbers mean the same.
-    known: Vec<u8>,
+    /// Match results by subject ID, valid for `epoch`.
+    cache: Vec<u8>,
     epoch: u64,
 }
 
 impl Filter {
-    /// Messages that match one of `patterns`; all when there is none.
-    pub fn new<'a>(patterns: impl IntoIterator<Item = &'a [u8]>) -> Self {
-        let mut patterns: Vec<Box<[u8]>> = patterns.into_iter().map(Into::into).collect();
-        if patterns.iter().any(|pattern| **pattern == *b">") {
-            patterns.clear();
+    /// Creates a filter that matches any of `subjects`, or everything if there are none.
+    pub fn new<'a>(subjects: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        let mut subjects: Vec<Box<[u8]>> = subjects.into_iter().map(Into::into).collect();
+        if subjects.iter().any(|filter| **filter == *b">") {
+            subjects.clear();
         }
-        let literal = patterns.iter().all(|pattern| !subject::has_wildcard(pattern));
-        Self { patterns, literal, ..Self::default() }
+        let literal = subjects.iter().all(|filter| !subject::has_wildcard(filter));
+        Self { subjects, literal, ..Self::default() }
     }
 
-    /// True when everything is wanted.
+    /// Returns whether the filter matches everything.
     #[inline]
     pub fn is_all(&self) -> bool {
-        self.patterns.is_empty()
+        self.subjects.is_empty()
     }
 
-    /// The subjects, when none has a wildcard.
+    /// Returns the subjects if none has a wildcard.
     #[inline]
     pub(super) fn literals(&self) -> Option<&[Box<[u8]>]> {
-        self.literal.then_some(&self.patterns)
+        self.literal.then_some(&self.subjects)
     }
 
-    /// The patterns; none for all.
-    pub fn patterns(&self) -> &[Box<[u8]>] {
-        &self.patterns
+    /// Returns the filter subjects; empty if everything matches.
+    pub fn subjects(&self) -> &[Box<[u8]>] {
+        &self.subjects
     }
 
-    /// Is a message of this subject wanted?
+    /// Returns whether a subject matches.
     #[inline]
     pub fn matches(&self, name: &[u8]) -> bool {
-        self.is_all() || self.patterns.iter().any(|pattern| subject::matches(pattern, name))
+        self.is_all() || self.subjects.iter().any(|filter| subject::matches(filter, name))
     }
 
-    /// The same by number; `name` is asked for only when it is not known.
+    /// Like `matches`, but cached by subject ID. `name` is called only on a cache miss.
     #[inline]
-    pub(super) fn wants<'a>(&mut self, id: SubjectId, epoch: u64, name: impl FnOnce() -> Option<&'a [u8]>) -> bool {
+    pub(super) fn matches_id<'a>(
+        &mut self,
+        id: SubjectId,
+        epoch: u64,
+        name: impl FnOnce() -> Option<&'a [u8]>,
+    ) -> bool {
         if self.epoch != epoch {
-            self.forget();
+            self.clear_cache();
             self.epoch = epoch;
         }
-        match self.known.get(id as usize) {
-            Some(&WANTED) => return true,
-            Some(&UNWANTED) => return false,
+        match self.cache.get(id as usize) {
+            Some(&MATCH) => return true,
+            Some(&NO_MATCH) => return false,
             Some(_) => {}
-            None => self.known.resize(id as usize + 1, 0),
+            None => self.cache.resize(id as usize + 1, 0),
         }
-        let wanted = name().is_some_and(|name| self.matches(name));
-        if let Some(known) = self.known.get_mut(id as usize) {
-            *known = if wanted { WANTED } else { UNWANTED };
+        let is_match = name().is_some_and(|name| self.matches(name));
+        if let Some(cached) = self.cache.get_mut(id as usize) {
+            *cached = if is_match { MATCH } else { NO_MATCH };
         }
-        wanted
+        is_match
     }
 
-    /// Gives back the memory that only searching needs.
-    pub(super) fn forget(&mut self) {
-        self.known = Vec::new();
+    /// Frees the match cache.
+    pub(super) fn clear_cache(&mut self) {
+        self.cache = Vec::new();
     }
 }

@@ -1,27 +1,27 @@
-//! Finding messages: the next one for somebody, by subject, by time, and how many there are.
+//! Message lookup and counting by sequence, subject and time.
 //!
-//! Literal subjects follow the links from message to message; wildcards go over the numbers of subjects, slot by slot, and
-//! remember what each means.
+//! Literal filters follow the per-subject links between messages. Wildcard filters scan the subject IDs in the index
+//! and cache each match result.
 
 use natsfleet_core::subject;
 
-use super::files::Blocks;
+use super::files::BlockStorage;
 use super::filter::Filter;
 use super::segment::Segment;
 use super::subjects::{SubjectId, NONE};
 use super::Store;
 
-impl<B: Blocks> Store<B> {
+impl<B: BlockStorage> Store<B> {
     /// The first message at or after `seq`.
     pub fn next_from(&self, seq: u64) -> Option<u64> {
-        let start = self.segments.partition_point(|segment| segment.after() <= seq);
+        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
         self.segments.range(start..).find_map(|segment| {
             let slot = segment.next_live(segment.slot_from(seq));
             (slot < segment.slots()).then(|| segment.seq(slot))
         })
     }
 
-    /// The first message at or after `seq` that `filter` wants.
+    /// Returns the first message at or after `seq` that matches `filter`.
     #[inline]
     pub fn next(&mut self, filter: &mut Filter, seq: u64) -> Option<u64> {
         if seq > self.totals.last_seq {
@@ -38,17 +38,17 @@ impl<B: Blocks> Store<B> {
         }
         let found = self.search(filter, seq);
         if found.is_none() {
-            filter.forget();
+            filter.clear_cache();
         }
         found
     }
 
     fn search(&self, filter: &mut Filter, seq: u64) -> Option<u64> {
-        let start = self.segments.partition_point(|segment| segment.after() <= seq);
+        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
         for segment in self.segments.range(start..) {
             let from = segment.next_live(segment.slot_from(seq));
             for (at, &id) in segment.subjects.get(from..).unwrap_or(&[]).iter().enumerate() {
-                if id != NONE && self.wants(filter, id) {
+                if id != NONE && self.matches_id(filter, id) {
                     return Some(segment.seq(from + at));
                 }
             }
@@ -57,8 +57,8 @@ impl<B: Blocks> Store<B> {
     }
 
     #[inline]
-    fn wants(&self, filter: &mut Filter, id: SubjectId) -> bool {
-        filter.wants(id, self.subjects.epoch, || self.subjects.get(id).map(|subject| subject.name()))
+    fn matches_id(&self, filter: &mut Filter, id: SubjectId) -> bool {
+        filter.matches_id(id, self.subjects.epoch, || self.subjects.get(id).map(|subject| subject.name()))
     }
 
     /// The first message of a subject at or after `seq`.
@@ -74,32 +74,32 @@ impl<B: Blocks> Store<B> {
             return Some(seq);
         }
         if self.subject_of(seq - 1) == Some(id) {
-            return self.follow(id, seq - 1);
+            return self.follow_links(id, seq - 1);
         }
         if subject.count > self.scan_length(id) {
             return self.find_from(id, seq);
         }
         let mut at = subject.first;
         while at < seq {
-            at = self.follow(id, at)?;
+            at = self.follow_links(id, at)?;
         }
         Some(at)
     }
 
-    /// How many messages one has to look at to meet one of this subject, on average.
+    /// Returns the average number of messages scanned to find one with this subject.
     fn scan_length(&self, id: SubjectId) -> u64 {
         self.totals.messages / self.subjects.get(id).map_or(1, |subject| subject.count.max(1))
     }
 
-    /// Goes over all messages from `seq` on for one of this subject.
+    /// Scans from `seq` for a message with this subject.
     fn find_from(&self, id: SubjectId, seq: u64) -> Option<u64> {
-        let start = self.segments.partition_point(|segment| segment.after() <= seq);
+        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
         let mut rest = self.segments.range(start..);
         rest.find_map(|segment| segment.find(segment.slot_from(seq), id).map(|slot| segment.seq(slot)))
     }
 
-    /// The message of the subject that follows the one at `seq`, which may be gone.
-    fn follow(&self, id: SubjectId, seq: u64) -> Option<u64> {
+    /// Returns the subject's next message after `seq`, which may itself be deleted.
+    fn follow_links(&self, id: SubjectId, seq: u64) -> Option<u64> {
         let mut at = seq;
         loop {
             let Some((segment, slot)) = self.locate(at).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)))
@@ -109,16 +109,16 @@ impl<B: Blocks> Store<B> {
             if at != seq && segment.subject(slot) == id {
                 return Some(at);
             }
-            match segment.linked(slot) {
+            match segment.next_in_subject(slot) {
                 Some(next) => at = next,
                 None => return self.find_from(id, at + 1),
             }
         }
     }
 
-    /// The same, and the way is shorter the next time.
+    /// Like `follow_links`, but stores the result as a direct link.
     pub(super) fn next_of(&mut self, id: SubjectId, seq: u64) -> Option<u64> {
-        let next = self.follow(id, seq)?;
+        let next = self.follow_links(id, seq)?;
         if let Some((at, slot)) = self.locate(seq) {
             if let Some(segment) = self.segments.get_mut(at) {
                 segment.link(slot, next);
@@ -132,7 +132,7 @@ impl<B: Blocks> Store<B> {
         let subject = self.subjects.get(id)?;
         if subject.count <= self.scan_length(id) {
             let mut at = subject.first;
-            while let Some(next) = self.follow(id, at).filter(|&next| next < seq) {
+            while let Some(next) = self.follow_links(id, at).filter(|&next| next < seq) {
                 at = next;
             }
             return Some(at);
@@ -142,7 +142,7 @@ impl<B: Blocks> Store<B> {
         before.find_map(|segment| segment.find_back(segment.slot_from(seq), id).map(|slot| segment.seq(slot)))
     }
 
-    /// How many messages at or after `seq` the filter wants.
+    /// Counts the messages at or after `seq` that match `filter`.
     pub fn count(&self, filter: &mut Filter, seq: u64) -> u64 {
         if seq > self.totals.last_seq {
             return 0;
@@ -156,11 +156,11 @@ impl<B: Blocks> Store<B> {
             return ids.map(|id| self.count_of(id, seq)).sum();
         }
         if from_start {
-            let wanted = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));
-            return wanted.map(|(_, subject)| subject.count).sum();
+            let matching = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));
+            return matching.map(|(_, subject)| subject.count).sum();
         }
-        let count = self.count_slots(seq, |id| self.wants(filter, id));
-        filter.forget();
+        let count = self.count_slots(seq, |id| self.matches_id(filter, id));
+        filter.clear_cache();
         count
     }
 
@@ -179,7 +179,7 @@ impl<B: Blocks> Store<B> {
         let mut at = subject.first;
         while at < seq {
             before += 1;
-            match self.follow(id, at) {
+            match self.follow_links(id, at) {
                 Some(next) => at = next,
                 None => break,
             }
@@ -187,12 +187,12 @@ impl<B: Blocks> Store<B> {
         subject.count - before
     }
 
-    fn count_slots(&self, seq: u64, mut wanted: impl FnMut(SubjectId) -> bool) -> u64 {
-        let start = self.segments.partition_point(|segment| segment.after() <= seq);
+    fn count_slots(&self, seq: u64, mut is_match: impl FnMut(SubjectId) -> bool) -> u64 {
+        let start = self.segments.partition_point(|segment| segment.end_seq() <= seq);
         let mut count = 0;
         for segment in self.segments.range(start..) {
             let slots = segment.subjects.get(segment.slot_from(seq)..).unwrap_or(&[]);
-            count += slots.iter().filter(|&&id| id != NONE && wanted(id)).count() as u64;
+            count += slots.iter().filter(|&&id| id != NONE && is_match(id)).count() as u64;
         }
         count
     }
@@ -215,7 +215,7 @@ impl<B: Blocks> Store<B> {
                     continue;
                 }
                 let seq = self.segments.get(at)?.seq(slot);
-                // What cannot be read counts as old: nobody misses it.
+                // Treat unreadable messages as older, since they cannot be returned anyway.
                 if self.time_of(seq).is_none_or(|time| time < time_ns) {
                     low = slot + 1;
                 } else {
@@ -232,13 +232,13 @@ impl<B: Blocks> Store<B> {
         self.next_from(first)
     }
 
-    /// The newest message of each subject that `filter` wants, up to sequence `up_to`, in order.
-    pub fn last_of_each(&self, filter: &Filter, up_to: u64) -> Vec<u64> {
+    /// Returns the last sequence up to `up_to` of each matching subject, sorted.
+    pub fn last_per_subject(&self, filter: &Filter, up_to: u64) -> Vec<u64> {
         let mut found: Vec<u64> = match filter.literals().filter(|literals| !literals.is_empty()) {
             Some(names) => names.iter().filter_map(|name| self.last_of(self.subjects.find(name)?, up_to)).collect(),
             None => {
-                let wanted = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));
-                wanted.filter_map(|(id, _)| self.last_of(id, up_to)).collect()
+                let matching = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));
+                matching.filter_map(|(id, _)| self.last_of(id, up_to)).collect()
             }
         };
         found.sort_unstable();
@@ -255,15 +255,15 @@ impl<B: Blocks> Store<B> {
     }
 
     /// The newest message whose subject matches, wildcards included.
-    pub fn last_matching(&self, pattern: &[u8]) -> Option<u64> {
-        if !subject::has_wildcard(pattern) {
-            return self.subject_named(pattern).map(|subject| subject.last);
+    pub fn last_matching(&self, filter: &[u8]) -> Option<u64> {
+        if !subject::has_wildcard(filter) {
+            return self.subject_by_name(filter).map(|subject| subject.last);
         }
-        let matching = self.subjects.iter().filter(|(_, subject)| subject::matches(pattern, subject.name()));
+        let matching = self.subjects.iter().filter(|(_, subject)| subject::matches(filter, subject.name()));
         matching.map(|(_, subject)| subject.last).max()
     }
 
-    /// Sequences without a message between the first and the last one: ranges, both ends included.
+    /// Returns the inclusive ranges of deleted sequences between the first and last sequence.
     pub fn gaps(&self) -> Vec<(u64, u64)> {
         let mut gaps = Vec::new();
         let mut expected = self.totals.first_seq;

@@ -1,22 +1,22 @@
-//! The messages of a stream: blocks, and where each message is.
+//! The message store: block files and their index.
 //!
-//! Messages stand in blocks in the order of their sequences. In memory are twelve bytes per message ([`segment`]) and each
-//! subject once ([`subjects`]): what that costs does not depend on the size of messages. Blocks are written lazily; what counts
-//! after a restart is the last checkpoint ([`state`]), and the log from there on.
+//! Blocks hold messages in sequence order. Memory use is twelve bytes per message ([`segment`]) plus each distinct
+//! subject ([`subjects`]), regardless of message size. Blocks are written lazily; a restart loads the last
+//! [`checkpoint`] and replays the Raft log from there.
 //!
-//! Invariants: a block is never written again after a restart, so what a checkpoint refers to stays as it is, but for erased
-//! messages. A file goes only once no checkpoint refers to it.
+//! Invariants: a block is never appended to after a restart, so checkpointed data changes only by erasure. A file is
+//! deleted only when no checkpoint refers to it.
 
+mod cache;
+mod checkpoint;
 mod compact;
+mod compression;
 mod export;
 mod files;
 mod filter;
 mod lookup;
-mod packed;
-mod pages;
 mod record;
 mod segment;
-mod state;
 mod subjects;
 mod tail;
 #[cfg(test)]
@@ -24,177 +24,177 @@ mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
 
+pub use checkpoint::{check_versions, OpenResult};
 pub use export::{import, Export};
-pub use files::{Blocks, MemoryBlocks, Name, StorageFault};
+pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
 pub use record::Message;
-pub use state::{check_versions, Opened};
 pub use subjects::{Subject, SubjectId};
 
-use pages::Pages;
+use cache::ReadCache;
 use segment::{Segment, SLOTS_MAX};
 use subjects::{Subjects, NONE};
 use tail::Tail;
 
-/// Empty slots that are kept rather than starting a new block.
+/// Largest sequence gap that is filled with empty slots instead of starting a new block.
 const GAP_MAX: u64 = 64;
-/// What the API counts for a message in memory, beside its parts.
+/// Per-message overhead that the API reports for memory streams.
 const MEMORY_OVERHEAD: usize = 16;
 
-/// How a store is laid out.
+/// Options for opening a store.
 #[derive(Debug, Clone, Copy)]
-pub struct Layout {
-    /// Messages are counted as the API counts them in memory.
+pub struct StoreOptions {
+    /// Whether this is a memory stream, which also affects reported message sizes.
     pub in_memory: bool,
-    /// A block of this size is full.
+    /// Maximum block size.
     pub block_bytes: u32,
-    /// For hashing.
+    /// Hash seed.
     pub seed: u64,
 }
 
-impl Default for Layout {
+impl Default for StoreOptions {
     fn default() -> Self {
         Self { in_memory: false, block_bytes: 8 << 20, seed: 0 }
     }
 }
 
-/// What there is, as stream info tells it.
+/// The totals reported in stream info.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// How many messages.
+    /// Message count.
     pub messages: u64,
-    /// How many bytes they are counted for.
+    /// Total size as reported by the API.
     pub bytes: u64,
     /// The first sequence, or the next one when there is no message.
     pub first_seq: u64,
-    /// The last sequence that was given.
+    /// Last assigned sequence.
     pub last_seq: u64,
-    /// When that was.
+    /// Timestamp of the last sequence.
     pub last_time_ns: i64,
 }
 
 /// The messages of a stream.
 #[derive(Debug)]
-pub struct Store<B: Blocks> {
+pub struct Store<B: BlockStorage> {
     blocks: B,
-    layout: Layout,
+    options: StoreOptions,
     totals: Totals,
     segments: VecDeque<Segment>,
     subjects: Subjects,
-    /// Belongs to the last segment while `writes`.
+    /// Write buffer of the last segment, while `has_active_block` is set.
     tail: Tail,
-    writes: bool,
-    /// Ends of earlier blocks that could not be written yet.
-    waiting: Vec<Tail>,
-    pages: Pages,
+    has_active_block: bool,
+    /// Buffers of sealed blocks whose write failed.
+    unwritten_tails: Vec<Tail>,
+    pages: ReadCache,
     next_block: u64,
-    /// Full blocks are to be compressed.
-    packs: bool,
-    /// Those that are.
-    packed: BTreeSet<u64>,
-    /// Files that are not needed any more, and the checkpoint after which that was so.
-    departed: Vec<(Name, u64)>,
-    /// Blocks written since they were last synced, and those of them whose last sync failed.
+    /// Whether to compress full blocks.
+    compress: bool,
+    /// Blocks that are stored compressed.
+    compressed: BTreeSet<u64>,
+    /// Files awaiting deletion, with the checkpoint count at which they became obsolete.
+    obsolete: Vec<(FileName, u64)>,
+    /// Blocks written since their last fsync. `sync_failed` lists those whose fsync failed.
     dirty: Vec<u64>,
-    doubtful: Vec<u64>,
+    sync_failed: Vec<u64>,
     checkpoints: u64,
-    /// How many exports are on their way: files stay as long.
+    /// Exports in progress. No file is deleted while there is one.
     exports: u32,
-    trouble: Option<StorageFault>,
-    /// Messages that could not be read.
+    write_error: Option<StorageError>,
+    /// Sequences of corrupt messages.
     lost: Vec<u64>,
-    /// Why the last failed read failed, unless that was damage.
-    unavailable: Option<StorageFault>,
+    /// The last read error that does not indicate corruption.
+    unavailable: Option<StorageError>,
 }
 
-impl<B: Blocks> Store<B> {
-    fn empty(blocks: B, layout: Layout) -> Self {
+impl<B: BlockStorage> Store<B> {
+    fn empty(blocks: B, options: StoreOptions) -> Self {
         Self {
             blocks,
-            layout,
+            options,
             totals: Totals { first_seq: 1, last_time_ns: i64::MIN, ..Totals::default() },
             segments: VecDeque::new(),
-            subjects: Subjects::new(layout.seed),
+            subjects: Subjects::new(options.seed),
             tail: Tail::default(),
-            writes: false,
-            waiting: Vec::new(),
-            pages: Pages::default(),
+            has_active_block: false,
+            unwritten_tails: Vec::new(),
+            pages: ReadCache::default(),
             next_block: 0,
-            packs: false,
-            packed: BTreeSet::new(),
-            departed: Vec::new(),
+            compress: false,
+            compressed: BTreeSet::new(),
+            obsolete: Vec::new(),
             dirty: Vec::new(),
-            doubtful: Vec::new(),
+            sync_failed: Vec::new(),
             checkpoints: 0,
             exports: 0,
-            trouble: None,
+            write_error: None,
             lost: Vec::new(),
             unavailable: None,
         }
     }
 
-    /// What there is.
+    /// Returns the store's totals.
     #[inline]
     pub fn totals(&self) -> Totals {
         self.totals
     }
 
-    /// How many subjects have messages.
+    /// Returns the number of subjects with messages.
     pub fn subjects_len(&self) -> usize {
         self.subjects.len()
     }
 
-    /// All subjects with messages, in no order.
+    /// Iterates over the subjects with messages, in arbitrary order.
     pub fn subjects(&self) -> impl Iterator<Item = &Subject> {
         self.subjects.iter().map(|(_, subject)| subject)
     }
 
-    /// A subject by its number: also one whose last message was just removed.
+    /// Looks up a subject by ID, even if its last message was just removed.
     #[inline]
     pub fn subject(&self, id: SubjectId) -> Option<&Subject> {
         self.subjects.get(id)
     }
 
-    /// A subject that has messages.
+    /// Looks up a subject that has messages.
     #[inline]
-    pub fn subject_named(&self, name: &[u8]) -> Option<&Subject> {
+    pub fn subject_by_name(&self, name: &[u8]) -> Option<&Subject> {
         self.subjects.find(name).and_then(|id| self.subjects.get(id))
     }
 
-    /// Why blocks cannot be written at the moment.
-    pub fn trouble(&self) -> Option<&StorageFault> {
-        self.trouble.as_ref()
+    /// Returns the error that currently prevents block writes, if any.
+    pub fn write_error(&self) -> Option<&StorageError> {
+        self.write_error.as_ref()
     }
 
-    /// Tries again to write what could not be written. True when checkpoints would make room: files wait for them to go.
-    pub fn try_again(&mut self) -> bool {
-        if self.trouble.is_some() {
-            self.write_out();
+    /// Retries failed writes. Returns true if checkpoints would free space by deleting obsolete files.
+    pub fn retry_writes(&mut self) -> bool {
+        if self.write_error.is_some() {
+            self.flush();
         }
-        !self.departed.is_empty()
+        !self.obsolete.is_empty()
     }
 
-    /// Why a read since the last call gave None for a message that may be intact.
-    pub fn take_unavailable(&mut self) -> Option<StorageFault> {
+    /// Takes the error that made a read return `None` for a message that may be intact.
+    pub fn take_unavailable(&mut self) -> Option<StorageError> {
         self.unavailable.take()
     }
 
-    /// About how many bytes two checkpoints would free.
+    /// Estimates the bytes that two checkpoints would free.
     pub fn garbage_bytes(&self) -> u64 {
-        self.departed.len() as u64 * u64::from(self.layout.block_bytes) / 2
+        self.obsolete.len() as u64 * u64::from(self.options.block_bytes) / 2
     }
 
-    /// Messages that were found damaged.
+    /// Returns the sequences found to be corrupt.
     pub fn lost(&self) -> &[u64] {
         &self.lost
     }
 
-    /// How many bytes a message would be counted for.
+    /// Returns the size that the API reports for a message with these part lengths.
     #[inline]
-    pub fn bytes_of(&self, subject: usize, headers: usize, payload: usize) -> u64 {
-        let length = match self.layout.in_memory {
+    pub fn message_size(&self, subject: usize, headers: usize, payload: usize) -> u64 {
+        let length = match self.options.in_memory {
             true => subject + headers + payload + MEMORY_OVERHEAD,
-            false => record::length_of(subject, headers, payload),
+            false => record::encoded_length(subject, headers, payload),
         };
         length as u64
     }
@@ -202,9 +202,9 @@ impl<B: Blocks> Store<B> {
     /// Stores a message under the next sequence.
     pub fn append(&mut self, time_ns: i64, subject: &[u8], headers: &[u8], payload: &[u8]) -> u64 {
         let seq = self.totals.last_seq + 1;
-        let length = record::length_of(subject.len(), headers.len(), payload.len()) as u32;
-        self.make_room(seq, time_ns, length);
-        let id = self.subjects.place(subject);
+        let length = record::encoded_length(subject.len(), headers.len(), payload.len()) as u32;
+        self.prepare_segment(seq, time_ns, length);
+        let id = self.subjects.intern(subject);
         if let Some(segment) = self.segments.back_mut() {
             segment.push(id, length);
         }
@@ -225,78 +225,78 @@ impl<B: Blocks> Store<B> {
             self.totals.first_seq = seq;
         }
         self.totals.messages += 1;
-        self.totals.bytes += self.bytes_of(subject.len(), headers.len(), payload.len());
+        self.totals.bytes += self.message_size(subject.len(), headers.len(), payload.len());
         self.totals.last_seq = seq;
         self.totals.last_time_ns = time_ns;
-        if self.tail.is_heavy() {
+        if self.tail.should_flush() {
             if self.tail.written_to() == 0 {
-                self.blocks.foresee(Name::Block(self.tail.block), self.layout.block_bytes as usize);
+                self.blocks.reserve(FileName::Block(self.tail.block), self.options.block_bytes as usize);
             }
-            self.write_out();
+            self.flush();
         }
         seq
     }
 
-    /// Sees to it that the last segment takes a record of `length` at `seq`.
+    /// Ensures that the active segment can take a record of `length` at `seq`.
     #[inline]
-    fn make_room(&mut self, seq: u64, time_ns: i64, length: u32) {
-        let fits = self.writes
+    fn prepare_segment(&mut self, seq: u64, time_ns: i64, length: u32) {
+        let fits = self.has_active_block
             && self.segments.back().is_some_and(|segment| {
                 segment.slots() < SLOTS_MAX
-                    && (segment.slots() == 0 || segment.end.saturating_add(length) <= self.layout.block_bytes)
-                    && seq - segment.after() <= GAP_MAX
+                    && (segment.slots() == 0 || segment.end.saturating_add(length) <= self.options.block_bytes)
+                    && seq - segment.end_seq() <= GAP_MAX
             });
         if !fits {
             self.seal();
             self.segments.push_back(Segment::new(self.next_block, seq, time_ns));
             self.tail = Tail::open(self.next_block);
             self.next_block += 1;
-            self.writes = true;
+            self.has_active_block = true;
         }
         if let Some(segment) = self.segments.back_mut() {
-            while segment.after() < seq {
+            while segment.end_seq() < seq {
                 segment.push(NONE, 0);
             }
         }
     }
 
-    /// Ends the block that is written.
+    /// Flushes and closes the active block.
     fn seal(&mut self) {
-        if !self.writes {
+        if !self.has_active_block {
             return;
         }
-        self.write_out();
-        self.writes = false;
+        self.flush();
+        self.has_active_block = false;
         let tail = std::mem::take(&mut self.tail);
-        if self.trouble.is_some() {
-            self.waiting.push(tail);
+        if self.write_error.is_some() {
+            self.unwritten_tails.push(tail);
         }
         if let Some(segment) = self.segments.back_mut() {
             segment.shrink();
         }
-        self.tidy(self.segments.len().saturating_sub(1));
+        self.trim_segment(self.segments.len().saturating_sub(1));
     }
 
-    /// Writes what has gathered to its blocks.
-    fn write_out(&mut self) {
-        self.trouble = None;
-        while let Some(mut tail) = self.waiting.pop() {
+    /// Writes buffered records to their block files.
+    fn flush(&mut self) {
+        self.write_error = None;
+        while let Some(mut tail) = self.unwritten_tails.pop() {
             if let Err(fault) = tail.write(&mut self.blocks) {
-                self.waiting.push(tail);
-                self.trouble = Some(fault);
+                self.unwritten_tails.push(tail);
+                self.write_error = Some(fault);
                 return;
             }
         }
-        if !self.writes {
+        if !self.has_active_block {
             return;
         }
         if self.dirty.last() != Some(&self.tail.block) {
             self.dirty.push(self.tail.block);
         }
-        self.trouble = self.tail.write(&mut self.blocks).err();
+        self.write_error = self.tail.write(&mut self.blocks).err();
     }
 
-    /// Gives sequences up to `last_seq` away without messages.
+    /// Advances the last sequence without storing messages.
     pub fn skip_to(&mut self, last_seq: u64) {
         self.totals.last_seq = self.totals.last_seq.max(last_seq);
         if self.totals.messages == 0 {
@@ -304,8 +304,8 @@ impl<B: Blocks> Store<B> {
         }
     }
 
-    /// Gives the next sequence to a message that is not kept.
-    pub fn pass_over(&mut self, time_ns: i64) -> u64 {
+    /// Assigns the next sequence to a message that is not stored.
+    pub fn skip_message(&mut self, time_ns: i64) -> u64 {
         self.skip_to(self.totals.last_seq + 1);
         self.totals.last_time_ns = time_ns;
         self.totals.last_seq
@@ -322,41 +322,45 @@ impl<B: Blocks> Store<B> {
         self.segments.get(at)?.slot(seq).map(|slot| (at, slot))
     }
 
-    /// The subject of a message; None when there is no such message.
+    /// Returns a message's subject ID, or `None` if there is no such message.
     #[inline]
     pub fn subject_of(&self, seq: u64) -> Option<SubjectId> {
         let (segment, slot) = self.locate(seq)?;
         self.segments.get(segment).map(|segment| segment.subject(slot)).filter(|&id| id != NONE)
     }
 
-    /// Reads a message; None when there is none, or when it is damaged: then [`Store::lost`] has it. See also
-    /// [`Store::take_unavailable`].
+    /// Reads a message. Returns `None` if it does not exist or is corrupt; corrupt ones are added to [`Store::lost`].
+    /// See also [`Store::take_unavailable`].
     #[inline]
     pub fn message(&mut self, seq: u64) -> Option<Message<'_>> {
         let (at, slot) = self.locate(seq)?;
         let segment = self.segments.get(at).filter(|segment| segment.subject(slot) != NONE)?;
-        let (offset, length) = segment.place(slot);
+        let (offset, length) = segment.extent(slot);
         let (block, end) = (segment.block, segment.end);
         if let Some(record) = self.tail.get(block, u64::from(offset), length as usize) {
             return record::read(record);
         }
-        if !self.waiting.is_empty() {
-            let tails = self.waiting.iter();
+        if !self.unwritten_tails.is_empty() {
+            let tails = self.unwritten_tails.iter();
             if let Some(record) = tails.filter_map(|tail| tail.get(block, u64::from(offset), length as usize)).next() {
                 return record::read(record);
             }
         }
-        let name = Name::Block(block);
+        let name = FileName::Block(block);
         if self.blocks.resident(name).is_some() {
             let file = self.blocks.resident(name)?;
             return record::read(file.get(offset as usize..(offset + length) as usize)?);
         }
-        // What is not in the file yet cannot be read with it.
-        let unwritten = self.waiting.iter().chain(self.writes.then_some(&self.tail)).find(|tail| tail.block == block);
+        // Do not read ahead past the flushed part of the block.
+        let unwritten = self
+            .unwritten_tails
+            .iter()
+            .chain(self.has_active_block.then_some(&self.tail))
+            .find(|tail| tail.block == block);
         let end = unwritten.map_or(u64::from(end), Tail::written_to);
-        let packed = self.packed.contains(&block);
-        let bytes = self.pages.get(&self.blocks, (block, end, packed), u64::from(offset) - 4, length as usize + 4);
-        if let Err(fault @ StorageFault::Unavailable(_)) = bytes {
+        let compressed = self.compressed.contains(&block);
+        let bytes = self.pages.get(&self.blocks, (block, end, compressed), u64::from(offset) - 4, length as usize + 4);
+        if let Err(fault @ StorageError::Unavailable(_)) = bytes {
             self.unavailable = Some(fault);
             return None;
         }
@@ -367,31 +371,31 @@ impl<B: Blocks> Store<B> {
         message
     }
 
-    /// Removes a message; gives its subject, whose name can still be looked up.
+    /// Removes a message and returns its subject ID, which can still be looked up.
     pub fn remove(&mut self, seq: u64) -> Option<SubjectId> {
         let (at, slot) = self.locate(seq)?;
         let id = self.segments.get(at).map(|segment| segment.subject(slot)).filter(|&id| id != NONE)?;
-        self.totals.bytes = self.totals.bytes.saturating_sub(self.counted(at, slot));
+        self.totals.bytes = self.totals.bytes.saturating_sub(self.accounted_size(at, slot));
         self.totals.messages -= 1;
         if let Some(segment) = self.segments.get_mut(at) {
             segment.remove(slot);
         }
-        self.leave_subject(id, seq);
+        self.unlink_from_subject(id, seq);
         if self.totals.first_seq == seq {
             self.totals.first_seq = self.next_from(seq + 1).unwrap_or(self.totals.last_seq + 1);
         }
-        self.tidy(at);
+        self.trim_segment(at);
         Some(id)
     }
 
-    /// How many bytes the message of a slot is counted for.
-    fn counted(&self, at: usize, slot: usize) -> u64 {
+    /// Returns the size that the API reports for the message in a slot.
+    fn accounted_size(&self, at: usize, slot: usize) -> u64 {
         let Some(segment) = self.segments.get(at) else { return 0 };
-        let (offset, length) = segment.place(slot);
-        if !self.layout.in_memory {
+        let (offset, length) = segment.extent(slot);
+        if !self.options.in_memory {
             return u64::from(length);
         }
-        let name = Name::Block(segment.block);
+        let name = FileName::Block(segment.block);
         let file = || self.blocks.resident(name).and_then(|file| file.get(offset as usize..(offset + length) as usize));
         let record = self.tail.get(segment.block, u64::from(offset), length as usize).or_else(file);
         let message = record.and_then(record::read);
@@ -400,12 +404,12 @@ impl<B: Blocks> Store<B> {
         })
     }
 
-    /// Takes a message, whose slot is empty already, out of its subject.
-    fn leave_subject(&mut self, id: SubjectId, seq: u64) {
+    /// Updates a subject's count, first and last sequence after a message's slot was cleared.
+    fn unlink_from_subject(&mut self, id: SubjectId, seq: u64) {
         let Some(subject) = self.subjects.get_mut(id) else { return };
         subject.count -= 1;
         if subject.count == 0 {
-            self.subjects.part(id);
+            self.subjects.release(id);
         } else if subject.first == seq {
             let first = self.next_of(id, seq);
             if let (Some(subject), Some(first)) = (self.subjects.get_mut(id), first) {
@@ -419,90 +423,90 @@ impl<B: Blocks> Store<B> {
         }
     }
 
-    /// Lets go of a segment without messages, and of the empty slots of one with few; never of the one that is written.
+    /// Drops an empty segment, or the empty slots of a mostly empty one. Skips the active segment.
     #[inline]
-    fn tidy(&mut self, at: usize) {
-        let written = self.writes && at + 1 == self.segments.len();
-        let Some(segment) = self.segments.get_mut(at).filter(|_| !written) else { return };
+    fn trim_segment(&mut self, at: usize) {
+        let is_active = self.has_active_block && at + 1 == self.segments.len();
+        let Some(segment) = self.segments.get_mut(at).filter(|_| !is_active) else { return };
         if segment.live == 0 {
             if let Some(segment) = self.segments.remove(at) {
-                self.depart(&segment);
+                self.retire_segment(&segment);
             }
-        } else if segment.thin_out() {
-            self.departed.push((Name::Index(segment.block), self.checkpoints));
+        } else if segment.make_sparse() {
+            self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
     }
 
-    /// The files of a segment are not needed once there are two checkpoints without it.
-    fn depart(&mut self, segment: &Segment) {
-        self.waiting.retain(|tail| tail.block != segment.block);
-        self.pages.forget(segment.block);
-        if self.layout.in_memory && self.exports == 0 {
-            let _ = self.blocks.remove(Name::Block(segment.block)); // nobody refers to memory after a restart
+    /// Schedules a segment's files for deletion after two more checkpoints.
+    fn retire_segment(&mut self, segment: &Segment) {
+        self.unwritten_tails.retain(|tail| tail.block != segment.block);
+        self.pages.invalidate(segment.block);
+        if self.options.in_memory && self.exports == 0 {
+            let _ = self.blocks.remove(FileName::Block(segment.block)); // no checkpoint refers to it
             return;
         }
-        let name = if self.packed.contains(&segment.block) { Name::Packed } else { Name::Block };
-        self.departed.push((name(segment.block), self.checkpoints));
+        let name = if self.compressed.contains(&segment.block) { FileName::Compressed } else { FileName::Block };
+        self.obsolete.push((name(segment.block), self.checkpoints));
         if segment.indexed {
-            self.departed.push((Name::Index(segment.block), self.checkpoints));
+            self.obsolete.push((FileName::Index(segment.block), self.checkpoints));
         }
     }
 
-    /// Overwrites what a message said, then removes it.
+    /// Overwrites a message's content, then removes it.
     pub fn erase(&mut self, seq: u64) -> Option<SubjectId> {
         let (at, slot) = self.locate(seq)?;
         let segment = self.segments.get(at).filter(|segment| segment.subject(slot) != NONE)?;
-        let ((offset, length), block, end) = (segment.place(slot), segment.block, segment.end);
-        if self.writes && self.tail.block == block {
+        let ((offset, length), block, end) = (segment.extent(slot), segment.block, segment.end);
+        if self.has_active_block && self.tail.block == block {
             self.tail.erase(u64::from(offset), length);
         }
-        self.waiting
+        self.unwritten_tails
             .iter_mut()
             .filter(|tail| tail.block == block)
             .for_each(|tail| tail.erase(u64::from(offset), length));
-        let content = record::content(length);
+        let content = record::erasable_range(length);
         let start = u64::from(offset) + content.start as u64;
-        if self.packed.contains(&block) {
+        if self.compressed.contains(&block) {
             let content = start as usize..start as usize + content.len();
-            if let Err(fault) = self.erase_packed((block, end), content) {
-                self.trouble = Some(fault);
+            if let Err(fault) = self.erase_compressed((block, end), content) {
+                self.write_error = Some(fault);
             }
         } else if !self.tail_holds_unwritten(block, start) {
-            if let Err(fault) = self.blocks.erase(Name::Block(block), start, content.len()) {
-                self.trouble = Some(fault);
+            if let Err(fault) = self.blocks.erase(FileName::Block(block), start, content.len()) {
+                self.write_error = Some(fault);
             }
             if !self.dirty.contains(&block) {
                 self.dirty.push(block);
             }
         }
-        self.pages.forget(block);
+        self.pages.invalidate(block);
         self.remove(seq)
     }
 
     fn tail_holds_unwritten(&self, block: u64, offset: u64) -> bool {
-        self.writes && self.tail.block == block && offset >= self.tail.written_to()
+        self.has_active_block && self.tail.block == block && offset >= self.tail.written_to()
     }
 
-    /// Removes everything. Sequences go on.
+    /// Removes all messages and returns their count. Sequence numbering continues.
     pub fn clear(&mut self) -> u64 {
         let purged = self.totals.messages;
-        self.writes = false;
+        self.has_active_block = false;
         self.tail = Tail::default();
-        self.waiting.clear();
+        self.unwritten_tails.clear();
         for segment in std::mem::take(&mut self.segments) {
-            self.depart(&segment);
+            self.retire_segment(&segment);
         }
         self.subjects.clear();
         self.totals = Totals { messages: 0, bytes: 0, first_seq: self.totals.last_seq + 1, ..self.totals };
         purged
     }
 
-    /// Gives back memory that only readers need.
-    pub fn rest(&mut self) {
+    /// Frees the read cache.
+    pub fn drop_caches(&mut self) {
         self.pages.clear();
     }
 
-    /// The files, when the stream is gone.
+    /// Consumes the store and returns its storage.
     pub fn into_blocks(self) -> B {
         self.blocks
     }

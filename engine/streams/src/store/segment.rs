@@ -1,21 +1,21 @@
-//! Where the messages of one block are: twelve bytes each.
+//! The in-memory index of one block, at twelve bytes per message.
 //!
-//! A message has a slot. Slots stand for sequences one after another; once most of them are empty, only the others are kept,
-//! each with its distance from the first sequence and its length.
+//! A dense index has one slot per consecutive sequence. Once most slots are empty it becomes sparse: only live slots
+//! remain, each with its sequence delta and record length.
 
-use super::record::BLOCK_HEAD;
+use super::record::BLOCK_HEADER_BYTES;
 use super::subjects::{SubjectId, NONE};
 
-/// Slots in a block, at most.
+/// Maximum slots per block.
 pub(super) const SLOTS_MAX: usize = 1 << 16;
-/// A link that is too long to be kept.
-const FAR: u32 = u32::MAX;
+/// Marks a link whose distance does not fit in a `u32`.
+const LINK_OVERFLOW: u32 = u32::MAX;
 
-/// What is kept of each slot when they do not follow one another.
+/// Extra per-slot data of a sparse index.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Apart {
+pub(super) struct SparseSlots {
     /// Distance from the first sequence.
-    pub(super) distances: Vec<u32>,
+    pub(super) seq_deltas: Vec<u32>,
     /// Length of the record.
     pub(super) lengths: Vec<u32>,
 }
@@ -23,38 +23,38 @@ pub(super) struct Apart {
 /// The index of one block.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Segment {
-    /// The block.
+    /// Block number.
     pub(super) block: u64,
     /// The sequence of the first slot.
     pub(super) first: u64,
     /// When its first message was published.
     pub(super) first_time_ns: i64,
-    pub(super) apart: Option<Apart>,
+    pub(super) sparse: Option<SparseSlots>,
     /// The subject of each message, [`NONE`] where it was removed.
     pub(super) subjects: Vec<SubjectId>,
-    /// Where its record starts in the block.
+    /// Offset of each record in the block.
     pub(super) offsets: Vec<u32>,
-    /// How many sequences further the next message of the subject is; 0 when that is not known. It outlives the message.
+    /// Sequence distance to the subject's next message; 0 if unknown. Kept after the message is removed.
     pub(super) links: Vec<u32>,
-    /// How many messages are left.
+    /// Number of live messages.
     pub(super) live: u32,
-    /// How many bytes they have.
+    /// Total record size of the live messages.
     pub(super) live_bytes: u64,
     /// Slots before this one are empty.
     pub(super) head: u32,
-    /// Where the block ends.
+    /// Block size in bytes.
     pub(super) end: u32,
-    /// Subjects and offsets are in a file of their own, as they stand here.
+    /// Whether an index file with this slot layout exists.
     pub(super) indexed: bool,
 }
 
 impl Segment {
     pub(super) fn new(block: u64, first: u64, time_ns: i64) -> Self {
-        Self { block, first, first_time_ns: time_ns, end: BLOCK_HEAD as u32, ..Self::default() }
+        Self { block, first, first_time_ns: time_ns, end: BLOCK_HEADER_BYTES as u32, ..Self::default() }
     }
 
     /// The sequence after the last slot.
-    pub(super) fn after(&self) -> u64 {
+    pub(super) fn end_seq(&self) -> u64 {
         match self.slots() {
             0 => self.first,
             slots => self.seq(slots - 1) + 1,
@@ -68,30 +68,30 @@ impl Segment {
 
     #[inline]
     pub(super) fn seq(&self, slot: usize) -> u64 {
-        let distance = match &self.apart {
+        let delta = match &self.sparse {
             None => slot as u64,
-            Some(apart) => apart.distances.get(slot).map_or(0, |&distance| u64::from(distance)),
+            Some(sparse) => sparse.seq_deltas.get(slot).map_or(0, |&delta| u64::from(delta)),
         };
-        self.first + distance
+        self.first + delta
     }
 
     /// The slot of a sequence.
     #[inline]
     pub(super) fn slot(&self, seq: u64) -> Option<usize> {
-        let distance = seq.checked_sub(self.first)?;
-        match &self.apart {
-            None => (distance < self.slots() as u64).then_some(distance as usize),
-            Some(apart) => apart.distances.binary_search(&u32::try_from(distance).ok()?).ok(),
+        let delta = seq.checked_sub(self.first)?;
+        match &self.sparse {
+            None => (delta < self.slots() as u64).then_some(delta as usize),
+            Some(sparse) => sparse.seq_deltas.binary_search(&u32::try_from(delta).ok()?).ok(),
         }
     }
 
     /// The first slot at or after a sequence; `slots()` when there is none.
     #[inline]
     pub(super) fn slot_from(&self, seq: u64) -> usize {
-        let distance = seq.saturating_sub(self.first);
-        match &self.apart {
-            None => (distance.min(self.slots() as u64)) as usize,
-            Some(apart) => apart.distances.partition_point(|&other| u64::from(other) < distance),
+        let delta = seq.saturating_sub(self.first);
+        match &self.sparse {
+            None => (delta.min(self.slots() as u64)) as usize,
+            Some(sparse) => sparse.seq_deltas.partition_point(|&other| u64::from(other) < delta),
         }
     }
 
@@ -100,18 +100,18 @@ impl Segment {
         self.subjects.get(slot).copied().unwrap_or(NONE)
     }
 
-    /// Where the record of a slot starts, and its length.
+    /// Returns the offset and length of a slot's record.
     #[inline]
-    pub(super) fn place(&self, slot: usize) -> (u32, u32) {
+    pub(super) fn extent(&self, slot: usize) -> (u32, u32) {
         let offset = self.offsets.get(slot).copied().unwrap_or(0);
-        let length = match &self.apart {
+        let length = match &self.sparse {
             None => self.offsets.get(slot + 1).copied().unwrap_or(self.end).saturating_sub(offset),
-            Some(apart) => apart.lengths.get(slot).copied().unwrap_or(0),
+            Some(sparse) => sparse.lengths.get(slot).copied().unwrap_or(0),
         };
         (offset, length)
     }
 
-    /// Adds the next message, whose record ends the block.
+    /// Adds a slot for a record at the end of the block.
     #[inline]
     pub(super) fn push(&mut self, subject: SubjectId, length: u32) {
         self.subjects.push(subject);
@@ -124,9 +124,9 @@ impl Segment {
         self.end += length;
     }
 
-    /// Empties a slot; gives the length of its record.
+    /// Clears a slot and returns its record length.
     pub(super) fn remove(&mut self, slot: usize) -> u32 {
-        let (_, length) = self.place(slot);
+        let (_, length) = self.extent(slot);
         if let Some(subject) = self.subjects.get_mut(slot).filter(|subject| **subject != NONE) {
             *subject = NONE;
             self.live -= 1;
@@ -146,48 +146,49 @@ impl Segment {
         rest.iter().position(|&subject| subject != NONE).map_or(self.slots(), |at| from + at)
     }
 
-    /// The next sequence of the subject of this slot as far as it is known.
+    /// Returns the next sequence with this slot's subject, if known.
     #[inline]
-    pub(super) fn linked(&self, slot: usize) -> Option<u64> {
-        let link = self.links.get(slot).copied().filter(|&link| link != 0 && link != FAR)?;
+    pub(super) fn next_in_subject(&self, slot: usize) -> Option<u64> {
+        let link = self.links.get(slot).copied().filter(|&link| link != 0 && link != LINK_OVERFLOW)?;
         Some(self.seq(slot) + u64::from(link))
     }
 
-    /// Remembers that `next` follows in the subject of this slot.
+    /// Records `next` as the next sequence with this slot's subject.
     #[inline]
     pub(super) fn link(&mut self, slot: usize, next: u64) {
-        let distance = next - self.seq(slot);
+        let delta = next - self.seq(slot);
         if let Some(link) = self.links.get_mut(slot) {
-            *link = u32::try_from(distance).unwrap_or(FAR);
+            *link = u32::try_from(delta).unwrap_or(LINK_OVERFLOW);
         }
     }
 
-    /// Keeps only slots with messages when most are empty. Links through the others are lost and found again. True when
-    /// an index in a file does not fit any more.
+    /// Drops the empty slots if most are empty. Links through them are rebuilt on demand. Returns true if this
+    /// invalidates the index file.
     #[inline]
-    pub(super) fn thin_out(&mut self) -> bool {
+    pub(super) fn make_sparse(&mut self) -> bool {
         self.slots() >= 64 && self.live as usize * 4 <= self.slots() && self.keep_live()
     }
 
     #[cold]
     fn keep_live(&mut self) -> bool {
-        let mut thin = Self { apart: Some(Apart::default()), ..Self::new(self.block, self.first, self.first_time_ns) };
+        let mut compacted =
+            Self { sparse: Some(SparseSlots::default()), ..Self::new(self.block, self.first, self.first_time_ns) };
         for slot in (0..self.slots()).filter(|&slot| self.subject(slot) != NONE) {
-            let (offset, length) = self.place(slot);
-            thin.push_apart(self.seq(slot), self.subject(slot), offset, length);
-            if let (Some(link), Some(&old)) = (thin.links.last_mut(), self.links.get(slot)) {
+            let (offset, length) = self.extent(slot);
+            compacted.push_sparse(self.seq(slot), self.subject(slot), offset, length);
+            if let (Some(link), Some(&old)) = (compacted.links.last_mut(), self.links.get(slot)) {
                 *link = old;
             }
         }
-        thin.end = self.end;
-        std::mem::replace(self, thin).indexed
+        compacted.end = self.end;
+        std::mem::replace(self, compacted).indexed
     }
 
-    /// Adds a message to a segment whose slots stand apart.
-    pub(super) fn push_apart(&mut self, seq: u64, subject: SubjectId, offset: u32, length: u32) {
-        let apart = self.apart.get_or_insert_with(Apart::default);
-        apart.distances.push((seq - self.first) as u32);
-        apart.lengths.push(length);
+    /// Adds a slot to a sparse index.
+    pub(super) fn push_sparse(&mut self, seq: u64, subject: SubjectId, offset: u32, length: u32) {
+        let sparse = self.sparse.get_or_insert_with(SparseSlots::default);
+        sparse.seq_deltas.push((seq - self.first) as u32);
+        sparse.lengths.push(length);
         self.subjects.push(subject);
         self.offsets.push(offset);
         self.links.push(0);
@@ -196,10 +197,10 @@ impl Segment {
         self.end = self.end.max(offset + length);
     }
 
-    /// Forgets distances and lengths when the slots follow one another after all.
-    pub(super) fn close_up(&mut self) {
-        if self.after() - self.first == self.slots() as u64 {
-            self.apart = None;
+    /// Converts to a dense index if the sequences are consecutive.
+    pub(super) fn make_dense(&mut self) {
+        if self.end_seq() - self.first == self.slots() as u64 {
+            self.sparse = None;
         }
     }
 
@@ -208,7 +209,7 @@ impl Segment {
         let rest = self.subjects.get(from..)?;
         let mut at = from;
         for chunk in rest.chunks(64) {
-            // Without a branch per element, so that the compiler compares many at once.
+            // Branch-free, so that the compiler can vectorize it.
             if chunk.iter().fold(false, |found, &other| found | (other == subject)) {
                 return chunk.iter().position(|&other| other == subject).map(|inside| at + inside);
             }
@@ -230,7 +231,7 @@ impl Segment {
         None
     }
 
-    /// Gives back room that is not needed any more.
+    /// Frees unused capacity.
     pub(super) fn shrink(&mut self) {
         self.subjects.shrink_to_fit();
         self.offsets.shrink_to_fit();
@@ -243,23 +244,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thinning_out_keeps_what_is_there() {
+    fn sparse_index_keeps_live_slots() {
         let mut segment = Segment::new(1, 100, 0);
         for n in 0..200 {
             segment.push(n % 7, 40 + n);
         }
         segment.link(3, 150);
-        let before: Vec<_> = [3, 77, 150].iter().map(|&slot| (segment.seq(slot), segment.place(slot))).collect();
+        let before: Vec<_> = [3, 77, 150].iter().map(|&slot| (segment.seq(slot), segment.extent(slot))).collect();
         for slot in (0..200).filter(|slot| ![3, 77, 150].contains(slot)) {
             segment.remove(slot);
         }
         assert_eq!((segment.head, segment.live), (3, 3));
-        segment.thin_out();
+        segment.make_sparse();
         assert_eq!(segment.slots(), 3);
-        for (slot, &(seq, place)) in before.iter().enumerate() {
-            assert_eq!((segment.slot(seq), segment.seq(slot), segment.place(slot)), (Some(slot), seq, place));
+        for (slot, &(seq, extent)) in before.iter().enumerate() {
+            assert_eq!((segment.slot(seq), segment.seq(slot), segment.extent(slot)), (Some(slot), seq, extent));
         }
-        assert_eq!((segment.linked(0), segment.slot(104), segment.slot_from(104)), (Some(150), None, 1));
-        assert_eq!((segment.find(0, 150 % 7), segment.find_back(3, 3), segment.after()), (Some(0), Some(2), 251));
+        assert_eq!((segment.next_in_subject(0), segment.slot(104), segment.slot_from(104)), (Some(150), None, 1));
+        assert_eq!((segment.find(0, 150 % 7), segment.find_back(3, 3), segment.end_seq()), (Some(0), Some(2), 251));
     }
 }

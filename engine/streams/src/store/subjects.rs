@@ -1,16 +1,16 @@
-//! The subjects that a stream has messages of: each is stored once and has a number.
+//! Subject interning: each subject with messages is stored once and has an ID.
 //!
-//! A number is used again once its subject has no message any more. That happens in batches, and [`Subjects::epoch`] tells
-//! of it: whoever remembers something by number forgets it then.
+//! IDs of subjects without messages are recycled in batches. [`Subjects::epoch`] then changes, which invalidates caches
+//! keyed by ID.
 
 use hashbrown::HashTable;
-use natsfleet_core::hash::{seeded, Seeded};
+use natsfleet_core::hash::{seeded_state, SeededState};
 use std::hash::BuildHasher;
 
-/// The number of a subject.
+/// ID of an interned subject.
 pub type SubjectId = u32;
 
-/// No subject: what stands where a message was removed.
+/// Marks the slot of a removed message.
 pub(super) const NONE: SubjectId = u32::MAX;
 
 /// A subject and its messages.
@@ -21,12 +21,12 @@ pub struct Subject {
     pub first: u64,
     /// Sequence of its newest message.
     pub last: u64,
-    /// How many there are.
+    /// Message count.
     pub count: u64,
 }
 
 impl Subject {
-    /// What it is called.
+    /// Returns the subject string.
     pub fn name(&self) -> &[u8] {
         &self.name
     }
@@ -35,79 +35,81 @@ impl Subject {
 /// All subjects of a stream.
 #[derive(Debug)]
 pub(super) struct Subjects {
-    /// Each with a part of the hash of its name: the table grows, and looks, without touching names.
-    numbers: HashTable<(u32, SubjectId)>,
+    /// IDs with 32 bits of their name's hash, so that resizing and probing need not read the names.
+    ids: HashTable<(u32, SubjectId)>,
     list: Vec<Subject>,
-    /// Free numbers; those of `parted` become free together.
+    /// Reusable IDs, refilled from `released` in batches.
     free: Vec<SubjectId>,
-    parted: Vec<SubjectId>,
-    hash: Seeded,
-    /// Changes when numbers get a second life.
+    released: Vec<SubjectId>,
+    hash: SeededState,
+    /// Incremented when IDs are recycled.
     pub(super) epoch: u64,
 }
 
-const PARTED_MIN: usize = 1024;
+const RECYCLE_MIN: usize = 1024;
 
 impl Subjects {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            numbers: HashTable::new(),
+            ids: HashTable::new(),
             list: Vec::new(),
             free: Vec::new(),
-            parted: Vec::new(),
-            hash: seeded(seed),
+            released: Vec::new(),
+            hash: seeded_state(seed),
             epoch: 0,
         }
     }
 
-    /// The subjects at their numbers, as a checkpoint has them; an empty name is a free number.
+    /// Restores the table from a checkpoint's names, in ID order. An empty name marks a free ID.
     pub(super) fn restore(seed: u64, names: Vec<Box<[u8]>>) -> Self {
         let mut subjects = Self::new(seed);
-        subjects.numbers.reserve(names.len(), |&(mark, _)| place_of(mark));
+        subjects.ids.reserve(names.len(), |&(short_hash, _)| table_hash(short_hash));
         subjects.list = names.into_iter().map(|name| Subject { name, ..Subject::default() }).collect();
         for (id, subject) in subjects.list.iter().enumerate() {
             if subject.name.is_empty() {
                 subjects.free.push(id as SubjectId);
                 continue;
             }
-            let mark = subjects.hash.hash_one(&*subject.name) as u32;
-            subjects.numbers.insert_unique(place_of(mark), (mark, id as SubjectId), |&(mark, _)| place_of(mark));
+            let short_hash = subjects.hash.hash_one(&*subject.name) as u32;
+            subjects.ids.insert_unique(table_hash(short_hash), (short_hash, id as SubjectId), |&(short_hash, _)| {
+                table_hash(short_hash)
+            });
         }
         subjects
     }
 
     #[inline]
     pub(super) fn find(&self, name: &[u8]) -> Option<SubjectId> {
-        self.find_marked(self.hash.hash_one(name) as u32, name)
+        self.find_hashed(self.hash.hash_one(name) as u32, name)
     }
 
     #[inline]
-    fn find_marked(&self, mark: u32, name: &[u8]) -> Option<SubjectId> {
+    fn find_hashed(&self, short_hash: u32, name: &[u8]) -> Option<SubjectId> {
         let is_named = |id: SubjectId| self.list.get(id as usize).is_some_and(|subject| *subject.name == *name);
-        let found = self.numbers.find(place_of(mark), |&(other, id)| other == mark && is_named(id));
+        let found = self.ids.find(table_hash(short_hash), |&(other, id)| other == short_hash && is_named(id));
         found.map(|&(_, id)| id)
     }
 
-    /// The number of a subject, a new one if there was none.
+    /// Returns a subject's ID, assigning one if needed.
     #[inline]
-    pub(super) fn place(&mut self, name: &[u8]) -> SubjectId {
-        let mark = self.hash.hash_one(name) as u32;
-        match self.find_marked(mark, name) {
+    pub(super) fn intern(&mut self, name: &[u8]) -> SubjectId {
+        let short_hash = self.hash.hash_one(name) as u32;
+        match self.find_hashed(short_hash, name) {
             Some(id) => id,
-            None => self.add(mark, name),
+            None => self.add(short_hash, name),
         }
     }
 
-    fn add(&mut self, mark: u32, name: &[u8]) -> SubjectId {
-        if self.free.is_empty() && self.parted.len() >= PARTED_MIN.max(self.list.len() / 4) {
-            std::mem::swap(&mut self.free, &mut self.parted);
+    fn add(&mut self, short_hash: u32, name: &[u8]) -> SubjectId {
+        if self.free.is_empty() && self.released.len() >= RECYCLE_MIN.max(self.list.len() / 4) {
+            std::mem::swap(&mut self.free, &mut self.released);
             self.epoch += 1;
         }
         let subject = Subject { name: name.into(), ..Subject::default() };
         let id = match self.free.pop() {
             Some(id) => {
-                if let Some(place) = self.list.get_mut(id as usize) {
-                    *place = subject;
+                if let Some(slot) = self.list.get_mut(id as usize) {
+                    *slot = subject;
                 }
                 id
             }
@@ -116,7 +118,7 @@ impl Subjects {
                 (self.list.len() - 1) as SubjectId
             }
         };
-        self.numbers.insert_unique(place_of(mark), (mark, id), |&(mark, _)| place_of(mark));
+        self.ids.insert_unique(table_hash(short_hash), (short_hash, id), |&(short_hash, _)| table_hash(short_hash));
         id
     }
 
@@ -130,46 +132,44 @@ impl Subjects {
         self.list.get_mut(id as usize)
     }
 
-    /// Forgets a subject whose last message is gone. Its number still names it until it is used again.
-    pub(super) fn part(&mut self, id: SubjectId) {
+    /// Removes a subject that has no messages left. Its ID still resolves until it is reused.
+    pub(super) fn release(&mut self, id: SubjectId) {
         let Some(subject) = self.list.get(id as usize) else { return };
-        let mark = self.hash.hash_one(&*subject.name) as u32;
-        if let Ok(found) = self.numbers.find_entry(place_of(mark), |&(_, other)| other == id) {
+        let short_hash = self.hash.hash_one(&*subject.name) as u32;
+        if let Ok(found) = self.ids.find_entry(table_hash(short_hash), |&(_, other)| other == id) {
             found.remove();
-            self.parted.push(id);
+            self.released.push(id);
         }
     }
 
-    /// How many there are.
     pub(super) fn len(&self) -> usize {
-        self.numbers.len()
+        self.ids.len()
     }
 
-    /// Those with messages, in no order.
+    /// Iterates over the subjects with messages, in arbitrary order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (SubjectId, &Subject)> {
         let all = self.list.iter().enumerate().map(|(id, subject)| (id as SubjectId, subject));
         all.filter(|(_, subject)| subject.count > 0)
     }
 
-    /// Every number with its subject, in order; those without messages have a count of 0.
-    pub(super) fn numbered(&self) -> &[Subject] {
+    /// Returns all subjects indexed by ID. Unused ones have a count of 0.
+    pub(super) fn as_slice(&self) -> &[Subject] {
         &self.list
     }
 
-    /// Forgets all.
     pub(super) fn clear(&mut self) {
-        self.numbers.clear();
+        self.ids.clear();
         self.list.clear();
         self.free.clear();
-        self.parted.clear();
+        self.released.clear();
         self.epoch += 1;
     }
 }
 
-/// Where an entry with this mark stands in the table: the mark, spread over all bits.
+/// Spreads a 32-bit hash over 64 bits.
 #[inline]
-fn place_of(mark: u32) -> u64 {
-    u64::from(mark).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+fn table_hash(short_hash: u32) -> u64 {
+    u64::from(short_hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 
 #[cfg(test)]
@@ -177,16 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_used_again_after_the_epoch_changed() {
+    fn id_is_reused_after_epoch_change() {
         let mut subjects = Subjects::new(1);
-        let names: Vec<String> = (0..PARTED_MIN).map(|n| format!("s.{n}")).collect();
-        let ids: Vec<SubjectId> = names.iter().map(|name| subjects.place(name.as_bytes())).collect();
-        assert_eq!(subjects.place(b"s.7"), ids[7]);
+        let names: Vec<String> = (0..RECYCLE_MIN).map(|n| format!("s.{n}")).collect();
+        let ids: Vec<SubjectId> = names.iter().map(|name| subjects.intern(name.as_bytes())).collect();
+        assert_eq!(subjects.intern(b"s.7"), ids[7]);
         for &id in &ids {
-            subjects.part(id);
+            subjects.release(id);
         }
         assert_eq!((subjects.len(), subjects.epoch, subjects.find(b"s.7")), (0, 0, None));
-        let id = subjects.place(b"new");
+        let id = subjects.intern(b"new");
         assert!(ids.contains(&id) && subjects.epoch == 1);
         assert_eq!(subjects.find(b"new"), Some(id));
     }

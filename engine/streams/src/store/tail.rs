@@ -1,31 +1,31 @@
-//! The end of the block that is being written: in memory first, written out in large pieces.
+//! The write buffer of the active block.
 //!
-//! It may be lost at any time up to the next checkpoint; the log has it.
+//! Until the next checkpoint its contents may be lost, because the WAL has them.
 
-use super::files::{Blocks, Name, StorageFault};
+use super::files::{BlockStorage, FileName, StorageError};
 use super::record::{self, Message};
 
-/// Written out when so much has gathered.
+/// Flush threshold.
 const WRITE_BYTES: usize = 256 << 10;
-/// Kept for readers after it was written.
+/// Flushed data is kept for readers until the buffer reaches this size.
 const KEEP_BYTES: usize = 1 << 20;
 
-/// See the module's description.
+/// The most recent bytes of a block.
 #[derive(Debug, Default)]
 pub(super) struct Tail {
     pub(super) block: u64,
     chain: u32,
-    /// Where in the block `bytes` starts.
+    /// Block offset of `bytes`.
     start: u64,
     bytes: Vec<u8>,
     written: usize,
 }
 
 impl Tail {
-    /// The start of a new block.
+    /// Starts a new block.
     pub(super) fn open(block: u64) -> Self {
-        let (head, chain) = record::block_head(block);
-        Self { block, chain, start: 0, bytes: head.to_vec(), written: 0 }
+        let (header, chain) = record::block_header(block);
+        Self { block, chain, start: 0, bytes: header.to_vec(), written: 0 }
     }
 
     #[inline]
@@ -33,7 +33,7 @@ impl Tail {
         record::push(&mut self.bytes, self.block, &mut self.chain, message);
     }
 
-    /// The record at a place, if it is still here.
+    /// Returns a record if it is still buffered.
     #[inline]
     pub(super) fn get(&self, block: u64, offset: u64, length: usize) -> Option<&[u8]> {
         if block != self.block {
@@ -43,35 +43,34 @@ impl Tail {
         self.bytes.get(from..from + length)
     }
 
-    /// Overwrites the content of a record here; the file is the caller's.
+    /// Erases a record in the buffer. The caller erases it in the file.
     pub(super) fn erase(&mut self, offset: u64, length: u32) {
         let Some(from) = offset.checked_sub(self.start) else { return };
         if let Some(record) = self.bytes.get_mut(from as usize..from as usize + length as usize) {
-            if let Some(content) = record.get_mut(record::content(length)) {
+            if let Some(content) = record.get_mut(record::erasable_range(length)) {
                 content.fill(0);
             }
         }
     }
 
-    /// Up to where the block is in its file.
+    /// Returns the block offset up to which data is flushed.
     pub(super) fn written_to(&self) -> u64 {
         self.start + self.written as u64
     }
 
-    /// True when it is time to write.
     #[inline]
-    pub(super) fn is_heavy(&self) -> bool {
+    pub(super) fn should_flush(&self) -> bool {
         self.bytes.len() - self.written >= WRITE_BYTES
     }
 
-    /// Writes out what has not been.
-    pub(super) fn write<B: Blocks>(&mut self, blocks: &mut B) -> Result<(), StorageFault> {
+    /// Writes the unflushed bytes to the block file.
+    pub(super) fn write<B: BlockStorage>(&mut self, blocks: &mut B) -> Result<(), StorageError> {
         let rest = self.bytes.get(self.written..).unwrap_or(&[]);
         if !rest.is_empty() {
-            blocks.write(Name::Block(self.block), self.start + self.written as u64, rest)?;
+            blocks.write(FileName::Block(self.block), self.start + self.written as u64, rest)?;
             self.written = self.bytes.len();
         }
-        if self.bytes.len() >= KEEP_BYTES || blocks.resident(Name::Block(self.block)).is_some() {
+        if self.bytes.len() >= KEEP_BYTES || blocks.resident(FileName::Block(self.block)).is_some() {
             self.start += self.bytes.len() as u64;
             self.bytes.clear();
             self.written = 0;

@@ -1,4 +1,4 @@
-//! The store beside a plain map that does the same.
+//! Store tests, including a comparison with a map-based model.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[derive(Debug, Clone)]
-struct Kept {
+struct ModelMessage {
     time_ns: i64,
     subject: String,
     payload: Vec<u8>,
@@ -18,7 +18,7 @@ struct Kept {
 
 #[derive(Debug, Clone, Default)]
 struct Model {
-    messages: BTreeMap<u64, Kept>,
+    messages: BTreeMap<u64, ModelMessage>,
     last_seq: u64,
 }
 
@@ -54,8 +54,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..250)
 }
 
-fn layout(in_memory: bool) -> Layout {
-    Layout { in_memory, block_bytes: 700, seed: 1 }
+fn layout(in_memory: bool) -> StoreOptions {
+    StoreOptions { in_memory, block_bytes: 700, seed: 1 }
 }
 
 fn pick(model: &Model, number: u16) -> Option<u64> {
@@ -63,32 +63,34 @@ fn pick(model: &Model, number: u16) -> Option<u64> {
     model.messages.keys().nth(usize::from(number) % count).copied()
 }
 
-fn check<B: Blocks>(store: &mut Store<B>, model: &Model) {
+fn check<B: BlockStorage>(store: &mut Store<B>, model: &Model) {
     let totals = store.totals();
     assert_eq!(totals.messages, model.messages.len() as u64);
     assert_eq!(totals.last_seq, model.last_seq);
     assert_eq!(totals.first_seq, model.messages.keys().next().copied().unwrap_or(model.last_seq + 1));
-    let bytes = |kept: &Kept| store.bytes_of(kept.subject.len(), headers_of(kept).len(), kept.payload.len());
+    let bytes = |stored: &ModelMessage| {
+        store.message_size(stored.subject.len(), headers_of(stored).len(), stored.payload.len())
+    };
     assert_eq!(totals.bytes, model.messages.values().map(bytes).sum::<u64>());
-    for (&seq, kept) in &model.messages {
+    for (&seq, stored) in &model.messages {
         let message = store.message(seq).unwrap_or_else(|| panic!("{seq} is missing"));
-        assert_eq!((message.seq, message.time_ns), (seq, kept.time_ns));
-        assert_eq!((message.subject, message.payload), (kept.subject.as_bytes(), &kept.payload[..]));
-        assert_eq!(message.headers, headers_of(kept));
+        assert_eq!((message.seq, message.time_ns), (seq, stored.time_ns));
+        assert_eq!((message.subject, message.payload), (stored.subject.as_bytes(), &stored.payload[..]));
+        assert_eq!(message.headers, headers_of(stored));
     }
     for name in SUBJECTS {
         let all: Vec<u64> =
-            model.messages.iter().filter(|(_, kept)| kept.subject == name).map(|(&seq, _)| seq).collect();
-        let have = store.subject_named(name.as_bytes()).map(|s| (s.first, s.last, s.count));
+            model.messages.iter().filter(|(_, stored)| stored.subject == name).map(|(&seq, _)| seq).collect();
+        let have = store.subject_by_name(name.as_bytes()).map(|s| (s.first, s.last, s.count));
         assert_eq!(have, all.first().map(|&first| (first, all[all.len() - 1], all.len() as u64)), "{name}");
     }
     let middle = model.last_seq / 2;
     for patterns in FILTERS {
         let mut filter = Filter::new(patterns.iter().map(|pattern| pattern.as_bytes()));
-        let fits = |kept: &Kept| {
-            patterns.is_empty() || patterns.iter().any(|p| subject::matches(p.as_bytes(), kept.subject.as_bytes()))
+        let fits = |stored: &ModelMessage| {
+            patterns.is_empty() || patterns.iter().any(|p| subject::matches(p.as_bytes(), stored.subject.as_bytes()))
         };
-        let all: Vec<u64> = model.messages.iter().filter(|(_, kept)| fits(kept)).map(|(&seq, _)| seq).collect();
+        let all: Vec<u64> = model.messages.iter().filter(|(_, stored)| fits(stored)).map(|(&seq, _)| seq).collect();
         for from in [0, 1, middle, middle + 1, model.last_seq, model.last_seq + 1] {
             let rest: Vec<u64> = all.iter().copied().filter(|&seq| seq >= from).collect();
             assert_eq!(store.count(&mut filter, from), rest.len() as u64, "{patterns:?} from {from}");
@@ -106,10 +108,10 @@ fn check<B: Blocks>(store: &mut Store<B>, model: &Model) {
         }
         let mut last: Vec<u64> = last.into_values().collect();
         last.sort_unstable();
-        assert_eq!(store.last_of_each(&filter, middle), last, "{patterns:?}");
+        assert_eq!(store.last_per_subject(&filter, middle), last, "{patterns:?}");
     }
     for time_ns in [0, middle as i64 * 10, middle as i64 * 10 + 1, i64::MAX] {
-        let want = model.messages.iter().find(|(_, kept)| kept.time_ns >= time_ns).map(|(&seq, _)| seq);
+        let want = model.messages.iter().find(|(_, stored)| stored.time_ns >= time_ns).map(|(&seq, _)| seq);
         assert_eq!(store.seq_at(time_ns), want, "at {time_ns}");
     }
     let missing: u64 = store.gaps().iter().map(|(from, to)| to - from + 1).sum();
@@ -117,18 +119,18 @@ fn check<B: Blocks>(store: &mut Store<B>, model: &Model) {
     assert_eq!(missing, span - totals.messages);
 }
 
-fn headers_of(kept: &Kept) -> &'static [u8] {
-    if kept.payload.len() % 2 == 1 {
+fn headers_of(stored: &ModelMessage) -> &'static [u8] {
+    if stored.payload.len() % 2 == 1 {
         HEADERS
     } else {
         &[]
     }
 }
 
-fn run<B: Blocks>(steps: &[Step], in_memory: bool, packs: bool, blocks: B) {
+fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks: B) {
     let (mut store, opened) = Store::open(blocks, layout(in_memory)).unwrap();
-    assert!(opened.extra.is_none() && opened.findings.is_empty());
-    store.pack(packs);
+    assert!(opened.extra.is_none() && opened.warnings.is_empty());
+    store.set_compression(compress);
     store.checkpoint(b"start").unwrap();
     let mut model = Model::default();
     let mut saved = model.clone();
@@ -137,18 +139,19 @@ fn run<B: Blocks>(steps: &[Step], in_memory: bool, packs: bool, blocks: B) {
             Step::Append { subject, size, headers } => {
                 let seq = model.last_seq + 1;
                 let payload = vec![seq as u8; usize::from(size) / 2 * 2 + usize::from(headers)];
-                let kept = Kept { time_ns: seq as i64 * 10, subject: SUBJECTS[usize::from(subject)].into(), payload };
-                let got = store.append(kept.time_ns, kept.subject.as_bytes(), headers_of(&kept), &kept.payload);
+                let stored =
+                    ModelMessage { time_ns: seq as i64 * 10, subject: SUBJECTS[usize::from(subject)].into(), payload };
+                let got = store.append(stored.time_ns, stored.subject.as_bytes(), headers_of(&stored), &stored.payload);
                 assert_eq!(got, seq);
-                model.messages.insert(seq, kept);
+                model.messages.insert(seq, stored);
                 model.last_seq = seq;
             }
             Step::Remove(number) | Step::Erase(number) => {
                 let Some(seq) = pick(&model, number) else { continue };
                 let erase = matches!(step, Step::Erase(_));
                 let id = if erase { store.erase(seq) } else { store.remove(seq) };
-                let kept = model.messages.remove(&seq).unwrap();
-                assert_eq!(store.subject(id.unwrap()).unwrap().name(), kept.subject.as_bytes());
+                let stored = model.messages.remove(&seq).unwrap();
+                assert_eq!(store.subject(id.unwrap()).unwrap().name(), stored.subject.as_bytes());
                 assert!(store.remove(seq).is_none() && store.message(seq).is_none());
             }
             Step::RemoveOldest(count) => {
@@ -158,7 +161,7 @@ fn run<B: Blocks>(steps: &[Step], in_memory: bool, packs: bool, blocks: B) {
                 }
             }
             Step::RemoveOldestOf(subject) => {
-                let Some(found) = store.subject_named(SUBJECTS[usize::from(subject)].as_bytes()) else { continue };
+                let Some(found) = store.subject_by_name(SUBJECTS[usize::from(subject)].as_bytes()) else { continue };
                 let first = found.first;
                 store.remove(first);
                 model.messages.remove(&first).unwrap();
@@ -178,10 +181,10 @@ fn run<B: Blocks>(steps: &[Step], in_memory: bool, packs: bool, blocks: B) {
             Step::Crash if in_memory => {}
             Step::Crash => {
                 let (reopened, opened) = Store::open(store.into_blocks(), layout(in_memory)).unwrap();
-                assert!(opened.extra.is_some() && opened.findings.is_empty(), "{:?}", opened.findings);
+                assert!(opened.extra.is_some() && opened.warnings.is_empty(), "{:?}", opened.warnings);
                 store = reopened;
-                store.pack(packs);
-                // An erased message comes back as damaged until the log erases it again.
+                store.set_compression(compress);
+                // An erased message reappears as corrupt until log replay erases it again.
                 model = saved.clone();
                 model.messages.retain(|&seq, _| store.message(seq).is_some() || store.remove(seq).is_none());
             }
@@ -196,16 +199,16 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_store_holds_what_a_map_would(steps in steps(), in_memory: bool, packs: bool) {
+    fn store_matches_map_model(steps in steps(), in_memory: bool, compress: bool) {
         if in_memory {
-            run(&steps, true, packs, MemoryBlocks::default());
+            run(&steps, true, compress, MemoryBlocks::default());
         } else {
-            run(&steps, false, packs, Disk(MemoryBlocks::default()));
+            run(&steps, false, compress, Disk(MemoryBlocks::default()));
         }
     }
 }
 
-fn filled(count: u64) -> Store<MemoryBlocks> {
+fn store_with_messages(count: u64) -> Store<MemoryBlocks> {
     let (mut store, _) = Store::open(MemoryBlocks::default(), layout(false)).unwrap();
     store.checkpoint(b"0").unwrap();
     for n in 0..count {
@@ -215,83 +218,83 @@ fn filled(count: u64) -> Store<MemoryBlocks> {
 }
 
 #[test]
-fn the_older_checkpoint_counts_when_the_newer_is_damaged() {
-    let mut store = filled(100);
+fn corrupt_checkpoint_falls_back_to_older() {
+    let mut store = store_with_messages(100);
     store.checkpoint(b"1").unwrap();
     for seq in 1..=90 {
         store.remove(seq);
     }
     store.checkpoint(b"2").unwrap();
     let mut blocks = store.into_blocks();
-    blocks.write(Name::State(0), 40, b"damage").unwrap();
+    blocks.write(FileName::State(0), 40, b"damage").unwrap();
     let (mut store, opened) = Store::open(blocks, layout(false)).unwrap();
     assert_eq!(opened.extra.as_deref(), Some(&b"1"[..]));
-    assert_eq!(opened.findings, ["state.0 is damaged"]);
+    assert_eq!(opened.warnings, ["state.0 is corrupt"]);
     assert_eq!(store.totals().messages, 100);
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
     let mut blocks = store.into_blocks();
-    blocks.write(Name::State(1), 40, b"damage").unwrap();
+    blocks.write(FileName::State(1), 40, b"damage").unwrap();
     assert!(Store::open(blocks, layout(false)).is_err());
 }
 
 #[test]
-fn full_blocks_are_compressed_where_that_is_wanted() {
-    let mut store = filled(100);
+fn full_blocks_are_compressed_when_enabled() {
+    let mut store = store_with_messages(100);
     let size = |store: &Store<MemoryBlocks>| store.blocks.list().unwrap().iter().map(|(_, length)| length).sum::<u64>();
     store.checkpoint(b"1").unwrap();
     let before = size(&store);
-    store.pack(true);
+    store.set_compression(true);
     (0..10).for_each(|_| store.checkpoint(b"2").unwrap());
     assert!(size(&store) < before);
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
     store.erase(7);
     let (mut store, opened) = Store::open(store.into_blocks(), layout(false)).unwrap();
-    assert_eq!((opened.findings.len(), store.message(7).is_none(), store.message(8).is_some()), (0, true, true));
+    assert_eq!((opened.warnings.len(), store.message(7).is_none(), store.message(8).is_some()), (0, true, true));
 }
 
 #[test]
-fn damage_is_seen_before_it_is_served() {
-    let mut store = filled(100);
+fn corrupt_messages_are_not_served() {
+    let mut store = store_with_messages(100);
     store.checkpoint(b"1").unwrap();
     let mut blocks = store.into_blocks();
-    blocks.write(Name::Index(1), 8, b"damage").unwrap();
-    blocks.write(Name::Block(2), 30, b"damage").unwrap();
+    blocks.write(FileName::Index(1), 8, b"damage").unwrap();
+    blocks.write(FileName::Block(2), 30, b"damage").unwrap();
     let (mut store, opened) = Store::open(Disk(blocks), layout(false)).unwrap();
-    assert_eq!(opened.findings, ["1.idx is damaged; read again from its block"]);
+    assert_eq!(opened.warnings, ["1.idx is corrupt; rebuilt from its block"]);
     let lost: Vec<u64> = (1..=100).filter(|&seq| store.message(seq).is_none()).collect();
     assert_eq!((lost.len(), store.lost()), (1, &lost[..]));
     assert_eq!(store.totals().messages, 100);
 }
 
 #[test]
-fn messages_that_neither_index_nor_block_can_tell_are_lost_not_removed() {
-    let mut store = filled(100);
+fn unrecoverable_messages_are_reported_lost() {
+    let mut store = store_with_messages(100);
     store.remove(3);
     store.checkpoint(b"1").unwrap();
     let mut blocks = store.into_blocks();
-    blocks.write(Name::Index(0), 8, b"damage").unwrap();
-    blocks.write(Name::Block(0), 30, b"damage").unwrap();
+    blocks.write(FileName::Index(0), 8, b"damage").unwrap();
+    blocks.write(FileName::Block(0), 30, b"damage").unwrap();
     let (mut store, opened) = Store::open(Disk(blocks), layout(false)).unwrap();
-    assert_eq!(opened.findings, ["0.idx is damaged; read again from its block", "98 messages are there, 99 should be"]);
+    assert_eq!(opened.warnings, ["0.idx is corrupt; rebuilt from its block", "found 98 messages, expected 99"]);
     assert_eq!(store.lost(), [1]);
     assert_eq!((4..=100).filter(|&seq| store.message(seq).is_none()).count(), 0);
 }
 
 #[test]
-fn an_index_that_a_crash_left_behind_is_written_again_and_stays() {
-    let mut store = filled(3);
+fn index_left_by_crash_is_rewritten_and_kept() {
+    let mut store = store_with_messages(3);
     store.checkpoint(b"1").unwrap();
     let mut blocks = store.into_blocks();
-    blocks.replace(Name::Index(0), b"the power went before the next state was written").unwrap();
+    blocks.replace(FileName::Index(0), b"the power went before the next state was written").unwrap();
     let (mut store, _) = Store::open(blocks, layout(false)).unwrap();
     (0..4).for_each(|_| store.checkpoint(b"2").unwrap());
     let files = store.blocks.list().unwrap();
-    assert!(files.iter().any(|(name, _)| *name == Name::Index(0)), "{files:?}");
+    assert!(files.iter().any(|(name, _)| *name == FileName::Index(0)), "{files:?}");
 }
 
 #[test]
-fn what_is_on_disk_is_read_while_the_block_grows() {
-    let layout = Layout { block_bytes: 64 << 20, ..layout(false) };
+fn active_block_is_readable_from_disk() {
+    let layout = StoreOptions { block_bytes: 64 << 20, ..layout(false) };
     let (mut store, _) = Store::open(Disk(MemoryBlocks::default()), layout).unwrap();
     let payload = [7; 1000];
     for seq in 1..=3000_u64 {
@@ -305,8 +308,8 @@ fn what_is_on_disk_is_read_while_the_block_grows() {
 }
 
 #[test]
-fn a_file_goes_after_two_checkpoints_without_it() {
-    let mut store = filled(100);
+fn obsolete_file_is_deleted_after_two_checkpoints() {
+    let mut store = store_with_messages(100);
     store.checkpoint(b"1").unwrap();
     let blocks = |store: &Store<MemoryBlocks>| store.blocks.list().unwrap().len();
     let before = blocks(&store);
@@ -319,7 +322,7 @@ fn a_file_goes_after_two_checkpoints_without_it() {
 }
 
 #[test]
-fn an_export_is_a_store_as_it_was_when_it_began() {
+fn export_is_a_point_in_time_snapshot() {
     for in_memory in [false, true] {
         let (mut store, _) = Store::open(MemoryBlocks::default(), layout(in_memory)).unwrap();
         for n in 0..100 {
@@ -327,8 +330,8 @@ fn an_export_is_a_store_as_it_was_when_it_began() {
         }
         let mut export = store.export(b"mine").unwrap();
         let mut blocks = MemoryBlocks::default();
-        while let Some(piece) = store.next_piece(&mut export, 100).unwrap() {
-            assert_eq!(import(&mut blocks, &piece), Ok(true));
+        while let Some(chunk) = store.next_chunk(&mut export, 100).unwrap() {
+            assert_eq!(import(&mut blocks, &chunk), Ok(true));
             let first = store.totals().first_seq;
             store.remove(first);
             store.append(1000, b"a.y", b"", b"later");
@@ -336,35 +339,35 @@ fn an_export_is_a_store_as_it_was_when_it_began() {
         }
         store.end_export(export);
         let (mut other, opened) = Store::open(blocks, layout(false)).unwrap();
-        assert_eq!((opened.extra.as_deref(), opened.findings.len()), (Some(&b"mine"[..]), 0));
+        assert_eq!((opened.extra.as_deref(), opened.warnings.len()), (Some(&b"mine"[..]), 0));
         assert!((1..=100).all(|seq| other.message(seq).is_some_and(|message| message.payload == b"0123456789")));
         assert_eq!(other.totals().last_seq, 100);
     }
 }
 
 #[test]
-fn writing_goes_on_when_there_is_room_again() {
-    let disk = Moody::default();
-    let has_room = Rc::clone(&disk.takes_writes);
+fn writes_resume_after_space_is_freed() {
+    let disk = FaultyDisk::default();
+    let has_space = Rc::clone(&disk.writable);
     let (mut store, _) = Store::open(disk, layout(false)).unwrap();
-    has_room.set(false);
+    has_space.set(false);
     for n in 0..100 {
         store.append(n, b"a.x", b"", b"0123456789");
     }
-    store.try_again();
-    assert_eq!(store.trouble(), Some(&StorageFault::Full));
-    assert_eq!(store.checkpoint(b""), Err(StorageFault::Full));
+    store.retry_writes();
+    assert_eq!(store.write_error(), Some(&StorageError::Full));
+    assert_eq!(store.checkpoint(b""), Err(StorageError::Full));
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
-    has_room.set(true);
-    store.try_again();
-    assert_eq!(store.trouble(), None);
+    has_space.set(true);
+    store.retry_writes();
+    assert_eq!(store.write_error(), None);
     assert_eq!(store.checkpoint(b""), Ok(()));
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
 }
 
 #[test]
-fn what_a_disk_failed_to_sync_is_on_it_after_the_next_checkpoint() {
-    let disk = Moody::default();
+fn failed_fsync_is_repaired_by_next_checkpoint() {
+    let disk = FaultyDisk::default();
     let syncs = Rc::clone(&disk.syncs);
     let (mut store, _) = Store::open(disk, layout(false)).unwrap();
     for n in 0..100 {
@@ -378,80 +381,80 @@ fn what_a_disk_failed_to_sync_is_on_it_after_the_next_checkpoint() {
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
 }
 
-/// A disk behind a cache. A sync that fails leaves the cache believing that there is nothing to do, as Linux does.
+/// A disk with a page cache. As on Linux, a failed fsync marks the pages clean.
 #[derive(Debug)]
-struct Moody {
+struct FaultyDisk {
     cache: MemoryBlocks,
     on_disk: MemoryBlocks,
-    dirty: BTreeSet<Name>,
-    takes_writes: Rc<Cell<bool>>,
+    dirty: BTreeSet<FileName>,
+    writable: Rc<Cell<bool>>,
     syncs: Rc<Cell<bool>>,
 }
 
-impl Default for Moody {
+impl Default for FaultyDisk {
     fn default() -> Self {
         let (cache, on_disk) = (MemoryBlocks::default(), MemoryBlocks::default());
         let works = || Rc::new(Cell::new(true));
-        Self { cache, on_disk, dirty: BTreeSet::new(), takes_writes: works(), syncs: works() }
+        Self { cache, on_disk, dirty: BTreeSet::new(), writable: works(), syncs: works() }
     }
 }
 
-impl Blocks for Moody {
-    fn write(&mut self, name: Name, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
-        if !self.takes_writes.get() {
-            return Err(StorageFault::Full);
+impl BlockStorage for FaultyDisk {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        if !self.writable.get() {
+            return Err(StorageError::Full);
         }
         self.dirty.insert(name);
         self.cache.write(name, offset, bytes)
     }
-    fn read(&self, name: Name, offset: u64, into: &mut [u8]) -> Result<(), StorageFault> {
-        self.cache.read(name, offset, into)
+    fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
+        self.cache.read(name, offset, buffer)
     }
-    fn sync(&mut self, name: Name) -> Result<(), StorageFault> {
+    fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
         let is_dirty = self.dirty.remove(&name);
         if !self.syncs.get() {
-            return Err(StorageFault::Failed("input/output error".into()));
+            return Err(StorageError::Failed("input/output error".into()));
         }
         match self.cache.resident(name).filter(|_| is_dirty) {
             Some(bytes) => self.on_disk.replace(name, bytes),
             None => Ok(()),
         }
     }
-    fn replace(&mut self, name: Name, bytes: &[u8]) -> Result<(), StorageFault> {
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
         self.write(name, 0, &[])?;
         self.cache.replace(name, bytes)?;
         self.sync(name)
     }
-    fn remove(&mut self, name: Name) -> Result<(), StorageFault> {
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         self.on_disk.remove(name)?;
         self.cache.remove(name)
     }
-    fn list(&self) -> Result<Vec<(Name, u64)>, StorageFault> {
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.cache.list()
     }
 }
 
-/// Files that have to be read: nothing is at hand in memory.
+/// Storage without `resident`, which forces the disk read path.
 #[derive(Debug)]
 struct Disk(MemoryBlocks);
 
-impl Blocks for Disk {
-    fn write(&mut self, name: Name, offset: u64, bytes: &[u8]) -> Result<(), StorageFault> {
+impl BlockStorage for Disk {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
         self.0.write(name, offset, bytes)
     }
-    fn read(&self, name: Name, offset: u64, into: &mut [u8]) -> Result<(), StorageFault> {
-        self.0.read(name, offset, into)
+    fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
+        self.0.read(name, offset, buffer)
     }
-    fn sync(&mut self, name: Name) -> Result<(), StorageFault> {
+    fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
         self.0.sync(name)
     }
-    fn replace(&mut self, name: Name, bytes: &[u8]) -> Result<(), StorageFault> {
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
         self.0.replace(name, bytes)
     }
-    fn remove(&mut self, name: Name) -> Result<(), StorageFault> {
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
         self.0.remove(name)
     }
-    fn list(&self) -> Result<Vec<(Name, u64)>, StorageFault> {
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         self.0.list()
     }
 }

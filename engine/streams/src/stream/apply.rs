@@ -1,30 +1,30 @@
-//! Carrying out committed entries: the same on every replica.
+//! Applies committed entries, deterministically on every replica.
 
-use super::retention::Cause;
-use super::{Effects, Refusal, Stream};
-use crate::consumer::Ended;
-use crate::entry::{self, Kind, Reader, Run};
-use crate::store::Blocks;
+use super::retention::ReleaseCause;
+use super::{ApiError, Effects, Stream};
+use crate::consumer::AckRecord;
+use crate::entry::{self, InboundMessages, Reader, RecordKind};
+use crate::store::BlockStorage;
 
-impl<B: Blocks> Stream<B> {
-    /// Carries out a committed entry.
+impl<B: BlockStorage> Stream<B> {
+    /// Applies a committed entry.
     pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
         self.applied = index;
-        let Some((time_ns, records)) = entry::open(data) else { return };
-        self.follow_clock(time_ns);
+        let Some((time_ns, records)) = entry::decode(data) else { return };
+        self.advance_clock(time_ns);
         self.expire(out);
         for (kind, body) in records {
             match kind {
-                Kind::Publishes => Run::new(body).for_each(|heard| self.publish(&heard, out)),
-                Kind::Time => {
+                RecordKind::Publishes => InboundMessages::new(body).for_each(|message| self.publish(&message, out)),
+                RecordKind::Time => {
                     if let Some(from) = Reader(body).u64() {
                         self.digest = self.hash_content(from);
                     }
                 }
-                Kind::Deliveries => self.apply_deliveries(Reader(body), out),
-                Kind::Ack => self.apply_end(Reader(body), out),
-                Kind::Copy => self.apply_copy(Reader(body), out),
-                Kind::Order => self.apply_order(Reader(body), out),
+                RecordKind::Deliveries => self.apply_deliveries(Reader(body), out),
+                RecordKind::Ack => self.apply_ack(Reader(body), out),
+                RecordKind::Sourced => self.apply_sourced(Reader(body), out),
+                RecordKind::Command => self.apply_command(Reader(body), out),
             }
         }
         let totals = self.store.totals();
@@ -33,18 +33,22 @@ impl<B: Blocks> Stream<B> {
         }
     }
 
-    /// Answers those whose messages and orders are in an entry that the log did not take.
-    pub fn refuse_entry(&mut self, data: &[u8], refusal: &Refusal, out: &mut Effects) {
-        for (kind, body) in entry::open(data).into_iter().flat_map(|(_, records)| records) {
+    /// Sends an error response for each publish and command in an entry that Raft rejected.
+    pub fn reject_entry(&mut self, data: &[u8], refusal: &ApiError, out: &mut Effects) {
+        for (kind, body) in entry::decode(data).into_iter().flat_map(|(_, records)| records) {
             match kind {
-                Kind::Publishes => Run::new(body).for_each(|heard| self.refuse(&heard, refusal, out)),
-                Kind::Order => {
+                RecordKind::Publishes => {
+                    InboundMessages::new(body).for_each(|message| self.reject_publish(&message, refusal, out))
+                }
+                RecordKind::Command => {
                     let mut rest = Reader(body);
-                    if let Some(ticket) = rest.u64().filter(|origin| *origin == self.setup.origin).and(rest.u64()) {
-                        out.answers.push((ticket, Err(refusal.clone())));
+                    if let Some(request_id) =
+                        rest.u64().filter(|process_id| *process_id == self.setup.process_id).and(rest.u64())
+                    {
+                        out.responses.push((request_id, Err(refusal.clone())));
                     }
                 }
-                Kind::Time | Kind::Deliveries | Kind::Ack | Kind::Copy => {}
+                RecordKind::Time | RecordKind::Deliveries | RecordKind::Ack | RecordKind::Sourced => {}
             }
         }
     }
@@ -54,7 +58,7 @@ impl<B: Blocks> Stream<B> {
         let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return };
         let mut released = std::mem::take(&mut self.released);
         let exists = |seq| store.subject_of(seq).is_some();
-        consumer.recorded(&mut rest, exists, |seq| {
+        consumer.apply_deliveries(&mut rest, exists, |seq| {
             if !keeps_all {
                 released.push(seq);
             }
@@ -62,28 +66,28 @@ impl<B: Blocks> Stream<B> {
         self.release_all(released, out);
     }
 
-    fn apply_end(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
+    fn apply_ack(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
         let Some(number) = rest.u32() else { return };
-        let Some(ended) = Ended::read(&mut rest) else { return };
+        let Some(record) = AckRecord::read(&mut rest) else { return };
         let keeps_all = self.keeps_all();
         let Some(consumer) = self.consumers.get_mut(number) else { return };
         let mut released = std::mem::take(&mut self.released);
-        consumer.ended(&ended, |seq| {
+        consumer.apply_ack(&record, |seq| {
             if !keeps_all {
                 released.push(seq);
             }
         });
         self.release_all(released, out);
-        if self.leads {
-            if !ended.reply.is_empty() {
-                out.send(self.address(), ended.reply, b"", b"", b"");
+        if self.is_leader {
+            if !record.reply.is_empty() {
+                out.send(self.address(), record.reply, b"", b"", b"");
             }
             self.consumers.wake(number);
         }
     }
 
     fn release_all(&mut self, mut released: Vec<u64>, out: &mut Effects) {
-        released.drain(..).for_each(|seq| self.release(seq, Cause::Consumed, out));
+        released.drain(..).for_each(|seq| self.release(seq, ReleaseCause::Consumed, out));
         self.released = released;
     }
 }

@@ -3,15 +3,15 @@
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use super::copies::RESTORED;
-use super::effects::{Effects, Refusal};
+use super::effects::{ApiError, Effects};
+use super::sourcing::RESTORED;
 use super::Stream;
 use crate::backup::{next_message, push_entry};
-use crate::entry::{push_record, push_string, Heard, Kind};
-use crate::store::{Blocks, Message};
+use crate::entry::{push_record, push_string, InboundMessage, RecordKind};
+use crate::store::{BlockStorage, Message};
 
-/// In the identity field of a restored record: its message ID enters the duplicate window. Records of release faf2cff
-/// leave the field empty, and are replayed as that release applied them.
+/// In a restored record's identity field, adds its message ID to the duplicate window. Stored records with an empty
+/// field are replayed without doing so.
 pub(super) const WITH_MESSAGE_ID: &[u8] = b"id";
 
 /// Ends a batch of loaded messages.
@@ -23,7 +23,7 @@ pub(super) struct EndBatch {
     sources: Vec<SourcePosition>,
 }
 
-/// The last sequence that the loaded messages had from a source, by its index in the configuration.
+/// The last loaded sequence of a source, which is identified by its index in the configuration.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SourcePosition {
@@ -31,10 +31,10 @@ struct SourcePosition {
     seq: u64,
 }
 
-impl<B: Blocks> Stream<B> {
-    /// Appends the messages from `from` to `to`, until there are about `bytes`. Gives where to go on, 0 at the end.
-    pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, Refusal> {
-        self.reading(|stream| stream.push_entries(from, to, bytes, out))
+impl<B: BlockStorage> Stream<B> {
+    /// Appends messages `from..=to` until `out` holds about `bytes`. Returns the next sequence, or 0 when done.
+    pub fn archive(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> Result<u64, ApiError> {
+        self.with_read_check(|stream| stream.push_entries(from, to, bytes, out))
     }
 
     fn push_entries(&mut self, from: u64, to: u64, bytes: usize, out: &mut Vec<u8>) -> u64 {
@@ -51,18 +51,18 @@ impl<B: Blocks> Stream<B> {
         0
     }
 
-    /// Takes the whole messages at the front of `entries` into the log; gives how many bytes they were. One without a subject
-    /// only says how far sequences went.
+    /// Proposes the complete messages at the start of `entries` and returns the bytes consumed. An entry without a
+    /// subject only advances the last sequence.
     pub fn restore_messages(&self, entries: &[u8], out: &mut Effects) -> usize {
         let mut rest = entries;
         while let Some((message, after)) = next_message(rest) {
-            push_record(&mut out.propose, Kind::Copy, |body| {
+            push_record(&mut out.propose, RecordKind::Sourced, |body| {
                 body.extend_from_slice(&RESTORED.to_le_bytes());
                 body.extend_from_slice(&message.seq.to_le_bytes());
                 body.extend_from_slice(&message.time_ns.to_le_bytes());
                 push_string(body, WITH_MESSAGE_ID);
                 let Message { subject, headers, payload, .. } = message;
-                Heard { subject, headers, payload, ..Heard::default() }.write(body);
+                InboundMessage { subject, headers, payload, ..InboundMessage::default() }.write(body);
             });
             rest = after;
         }

@@ -1,25 +1,25 @@
-//! A stream's time: that of its entries, monotonic except when the leader's clock was set back.
+//! The stream clock. It follows entry timestamps and is monotonic unless the leader's clock is stepped back.
 
 use super::Stream;
-use crate::store::Blocks;
+use crate::store::BlockStorage;
 
-/// A clock that changes by more than this was stepped. Smaller differences, as between leaders, are waited out.
+/// A larger clock change counts as a step. For smaller skew, as between leaders, the stream clock pauses instead.
 pub const CLOCK_STEP_NS: i64 = 5_000_000_000;
 
-impl<B: Blocks> Stream<B> {
-    pub(super) fn follow_clock(&mut self, time_ns: i64) {
+impl<B: BlockStorage> Stream<B> {
+    pub(super) fn advance_clock(&mut self, time_ns: i64) {
         if time_ns < self.time_ns.saturating_sub(CLOCK_STEP_NS) {
-            self.dedupe.set_back(self.time_ns.saturating_sub(time_ns));
-            self.batches.values_mut().for_each(|batch| batch.heard_ns = time_ns);
-            self.flows.values_mut().for_each(|flow| flow.heard_ns = time_ns);
+            self.dedupe.shift_back(self.time_ns.saturating_sub(time_ns));
+            self.batches.values_mut().for_each(|batch| batch.last_active_ns = time_ns);
+            self.fast_batches.values_mut().for_each(|batch| batch.last_active_ns = time_ns);
             self.time_ns = time_ns;
         }
         self.time_ns = self.time_ns.max(time_ns);
     }
 
-    /// The time from which a message's age counts. One that was stamped by a clock that ran ahead counts from the first message after
-    /// the correction; otherwise it would keep all later messages from expiring.
-    pub(super) fn aged_from(&mut self, seq: u64, time_ns: i64) -> i64 {
+    /// Returns the time from which a message ages. A message stamped by a clock that ran ahead ages from the first
+    /// message after the correction; otherwise it would keep all later messages from expiring.
+    pub(super) fn age_start_ns(&mut self, seq: u64, time_ns: i64) -> i64 {
         let earlier_ns = time_ns.saturating_sub(CLOCK_STEP_NS);
         if self.store.totals().last_time_ns >= earlier_ns {
             return time_ns;

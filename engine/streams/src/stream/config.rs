@@ -1,66 +1,66 @@
-//! The configuration of a stream as the API has it, with all defaults filled in by the control plane.
+//! Stream configuration in JetStream API form, with defaults filled in by the control plane.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// What a stream keeps.
+/// Retention policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Retention {
-    /// Everything, until a limit removes it.
+    /// Keep messages until a limit removes them.
     #[default]
     Limits,
-    /// What some consumer has not acknowledged.
+    /// Keep messages until all interested consumers have acknowledged them.
     Interest,
-    /// What has not been acknowledged.
+    /// Keep messages until one consumer acknowledges them.
     WorkQueue,
 }
 
-/// What gives way at a limit.
+/// Discard policy, applied when a limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Discard {
-    /// The oldest messages.
+    /// Remove the oldest messages.
     #[default]
     Old,
-    /// The new message.
+    /// Reject the new message.
     New,
 }
 
-/// Where messages are kept.
+/// Storage type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Storage {
-    /// In files.
+    /// File storage.
     #[default]
     File,
-    /// In memory.
+    /// Memory storage.
     Memory,
 }
 
-/// Subjects that become others.
+/// A subject transform.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TransformConfig {
-    /// Which subjects; empty for all.
+    /// Source filter; empty matches all subjects.
     pub src: String,
-    /// What becomes of them; empty for no change.
+    /// Destination mapping; empty leaves the subject unchanged.
     pub dest: String,
 }
 
-/// Where stored messages are published again.
+/// Configures republishing of stored messages.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RepublishConfig {
-    /// Which subjects; empty for all.
+    /// Source filter; empty matches all subjects.
     pub src: String,
-    /// What becomes of them.
+    /// Destination mapping.
     pub dest: String,
-    /// Without the payload.
+    /// Whether to omit the payload.
     pub headers_only: bool,
 }
 
-/// The configuration of a stream. Members that say nothing to the rules of a stream are kept as they are.
+/// Stream configuration. Fields that the engine does not interpret are preserved unchanged.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StreamConfig {
@@ -150,7 +150,7 @@ impl Default for StreamConfig {
 }
 
 impl StreamConfig {
-    /// Reads the JSON that the control plane gives; the error names what does not fit.
+    /// Parses the JSON configuration from the control plane.
     pub fn parse(text: &str) -> Result<Self, String> {
         serde_json::from_str(text).map_err(|error| error.to_string())
     }

@@ -1,24 +1,24 @@
-//! Counters: each message adds to what its subject had, in whole numbers of any length.
+//! Counter streams: each message adds an arbitrary-precision integer to its subject's total.
 //!
-//! What is stored is the total, as `{"val":"<total>"}`. Removing the last message of a subject starts it from nothing.
+//! The total is stored as `{"val":"<total>"}`. A subject without messages starts at zero.
 
+use super::headers::PublishHeaders;
+use super::{ApiError, Stream};
+use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
-use super::headers::Wishes;
-use super::{Refusal, Stream};
-use crate::entry::Heard;
-use crate::store::Blocks;
+use crate::store::BlockStorage;
 
-const FRONT: &[u8] = b"{\"val\":\"";
-const END: &[u8] = b"\"}";
+const PREFIX: &[u8] = b"{\"val\":\"";
+const SUFFIX: &[u8] = b"\"}";
 
-/// A whole number: whether it is negative, and its digits without zeros in front; nothing for zero.
+/// A signed decimal integer without leading zeros. Zero has no digits.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Number {
+struct BigInt {
     negative: bool,
     digits: Vec<u8>,
 }
 
-impl Number {
+impl BigInt {
     /// Reads digits with an optional sign.
     fn parse(text: &[u8]) -> Option<Self> {
         let (negative, digits) = match text.split_first()? {
@@ -52,7 +52,7 @@ impl Number {
     }
 }
 
-/// The digit so many places from the end.
+/// Returns the digit at `place`, counted from the least significant.
 fn digit(digits: &[u8], place: usize) -> u8 {
     digits.len().checked_sub(place + 1).and_then(|at| digits.get(at)).map_or(0, |digit| digit - b'0')
 }
@@ -65,22 +65,22 @@ fn sum(a: &[u8], b: &[u8]) -> Vec<u8> {
         carry = total / 10;
         b'0' + total % 10
     };
-    in_order((0..places).map(add).collect())
+    normalize_digits((0..places).map(add).collect())
 }
 
-/// `a` is not less than `b`.
+/// Returns `a - b`. Requires `a >= b`.
 fn difference(a: &[u8], b: &[u8]) -> Vec<u8> {
     let mut borrowed = 0;
     let subtract = |place| {
-        let (have, take) = (digit(a, place), digit(b, place) + borrowed);
-        borrowed = u8::from(have < take);
-        b'0' + have + 10 * borrowed - take
+        let (minuend, subtrahend) = (digit(a, place), digit(b, place) + borrowed);
+        borrowed = u8::from(minuend < subtrahend);
+        b'0' + minuend + 10 * borrowed - subtrahend
     };
-    in_order((0..a.len()).map(subtract).collect())
+    normalize_digits((0..a.len()).map(subtract).collect())
 }
 
-/// From the last digit first to the first digit first, without zeros in front.
-fn in_order(mut digits: Vec<u8>) -> Vec<u8> {
+/// Reverses least-significant-first digits and strips leading zeros.
+fn normalize_digits(mut digits: Vec<u8>) -> Vec<u8> {
     while digits.last() == Some(&b'0') {
         digits.pop();
     }
@@ -88,10 +88,14 @@ fn in_order(mut digits: Vec<u8>) -> Vec<u8> {
     digits
 }
 
-impl<B: Blocks> Stream<B> {
-    /// What a message has to be like in a stream that counts, and in one that does not.
-    pub(super) fn check_counter(&mut self, heard: &Heard<'_>, wishes: &Wishes<'_>) -> Result<(), Refusal> {
-        let Some(increment) = wishes.increment else {
+impl<B: BlockStorage> Stream<B> {
+    /// Validates a message's `Nats-Incr` header against the stream's counter setting.
+    pub(super) fn check_counter(
+        &mut self,
+        message: &InboundMessage<'_>,
+        publish_headers: &PublishHeaders<'_>,
+    ) -> Result<(), ApiError> {
+        let Some(increment) = publish_headers.increment else {
             return match self.config.allow_msg_counter {
                 true => Err(ErrorCode::IncrementMissing.into()),
                 false => Ok(()),
@@ -100,38 +104,38 @@ impl<B: Blocks> Stream<B> {
         if !self.config.allow_msg_counter {
             return Err(ErrorCode::CountersDisabled.into());
         }
-        if !heard.payload.is_empty() {
+        if !message.payload.is_empty() {
             return Err(ErrorCode::CounterWithPayload.into());
         }
-        let expects = wishes.expected_last_seq.is_some()
-            || wishes.expected_last_subject_seq.is_some()
-            || wishes.expected_last_msg_id.is_some()
-            || wishes.expected_stream.is_some();
-        if Number::parse(increment).is_none() || wishes.rollup.is_some() || expects {
+        let expects = publish_headers.expected_last_seq.is_some()
+            || publish_headers.expected_last_subject_seq.is_some()
+            || publish_headers.expected_last_msg_id.is_some()
+            || publish_headers.expected_stream.is_some();
+        if BigInt::parse(increment).is_none() || publish_headers.rollup.is_some() || expects {
             return Err(ErrorCode::IncrementInvalid.into());
         }
-        match self.total_of(heard.subject) {
+        match self.counter_value(message.subject) {
             Some(_) => Ok(()),
             None => Err(ErrorCode::CounterBroken.into()),
         }
     }
 
-    /// The total of a subject; None when its last message has none.
-    fn total_of(&mut self, subject: &[u8]) -> Option<Number> {
-        let Some(last) = self.store.subject_named(subject).map(|subject| subject.last) else {
-            return Some(Number::default());
+    /// Returns a subject's total, or `None` if its last message is not a valid counter.
+    fn counter_value(&mut self, subject: &[u8]) -> Option<BigInt> {
+        let Some(last) = self.store.subject_by_name(subject).map(|subject| subject.last) else {
+            return Some(BigInt::default());
         };
         let payload = self.store.message(last)?.payload;
-        Number::parse(payload.strip_prefix(FRONT)?.strip_suffix(END)?)
+        BigInt::parse(payload.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?)
     }
 
-    /// The payload that is stored for a message that adds to its subject.
-    pub(super) fn counted(&mut self, subject: &[u8], increment: &[u8]) -> Vec<u8> {
-        let total = self.total_of(subject).unwrap_or_default();
-        let total = Number::parse(increment).map_or_else(|| total.clone(), |increment| total.plus(&increment));
-        let mut payload = FRONT.to_vec();
+    /// Returns the payload to store after adding `increment` to a subject's total.
+    pub(super) fn counter_payload(&mut self, subject: &[u8], increment: &[u8]) -> Vec<u8> {
+        let total = self.counter_value(subject).unwrap_or_default();
+        let total = BigInt::parse(increment).map_or_else(|| total.clone(), |increment| total.plus(&increment));
+        let mut payload = PREFIX.to_vec();
         total.write(&mut payload);
-        payload.extend_from_slice(END);
+        payload.extend_from_slice(SUFFIX);
         payload
     }
 }
@@ -139,34 +143,34 @@ impl<B: Blocks> Stream<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stream::tests::Bench;
+    use crate::stream::tests::Harness;
     use proptest::prelude::*;
     use serde_json::json;
 
     proptest! {
         #[test]
-        fn numbers_add_up(a in any::<i64>(), b in any::<i64>()) {
+        fn addition_matches_i128(a in any::<i64>(), b in any::<i64>()) {
             let mut text = Vec::new();
-            let number = |n: i64| Number::parse(n.to_string().as_bytes()).unwrap();
+            let number = |n: i64| BigInt::parse(n.to_string().as_bytes()).unwrap();
             number(a).plus(&number(b)).write(&mut text);
             prop_assert_eq!(String::from_utf8(text).unwrap(), (i128::from(a) + i128::from(b)).to_string());
         }
     }
 
     #[test]
-    fn each_message_adds_to_its_subject() {
-        let mut bench = Bench::new(json!({"allow_msg_counter": true}));
-        assert_eq!(bench.publish_with("a.1", &["Nats-Incr: +5"], ""), r#"{"stream":"S","seq":1,"val":"5"}"#);
-        assert_eq!(bench.publish_with("a.2", &["Nats-Incr: 1"], ""), r#"{"stream":"S","seq":2,"val":"1"}"#);
-        assert_eq!(bench.publish_with("a.1", &["Nats-Incr: -7"], ""), r#"{"stream":"S","seq":3,"val":"-2"}"#);
-        assert_eq!(bench.stored()[2], (3, r#"{"val":"-2"}"#.into()));
+    fn increments_accumulate_per_subject() {
+        let mut harness = Harness::new(json!({"allow_msg_counter": true}));
+        assert_eq!(harness.publish_with("a.1", &["Nats-Incr: +5"], ""), r#"{"stream":"S","seq":1,"val":"5"}"#);
+        assert_eq!(harness.publish_with("a.2", &["Nats-Incr: 1"], ""), r#"{"stream":"S","seq":2,"val":"1"}"#);
+        assert_eq!(harness.publish_with("a.1", &["Nats-Incr: -7"], ""), r#"{"stream":"S","seq":3,"val":"-2"}"#);
+        assert_eq!(harness.stored()[2], (3, r#"{"val":"-2"}"#.into()));
         for (headers, payload, want) in [
             (&[][..], "", "10169"),
             (&["Nats-Incr: 1"], "x", "10170"),
             (&["Nats-Incr: x"], "", "10171"),
             (&["Nats-Incr: 1", "Nats-Expected-Last-Sequence: 3"], "", "10171"),
         ] {
-            assert!(bench.publish_with("a.1", headers, payload).contains(want), "{headers:?}");
+            assert!(harness.publish_with("a.1", headers, payload).contains(want), "{headers:?}");
         }
     }
 }

@@ -1,23 +1,23 @@
-//! Hashes over content, by which replicas are compared.
+//! Content digests for detecting divergence between replicas.
 //!
-//! The leader puts a request into the log, so every replica hashes the same state. It covers the counters, the consumers, and a
-//! range of messages as they are read back from storage.
+//! The request goes through the Raft log, so every replica hashes the same state: the totals, the consumers, and a
+//! range of messages read back from storage.
 
 use natsfleet_core::hash::siphash;
 
 use super::{Effects, Stream};
-use crate::entry::{push_record, Kind};
-use crate::store::{Blocks, Message};
+use crate::entry::{push_record, RecordKind};
+use crate::store::{BlockStorage, Message};
 
 /// Bytes of messages in one digest.
 const RANGE_BYTES: usize = 1 << 20;
-/// What a message counts for beside its parts, which bounds the messages in a range.
-const MESSAGE_BYTES: usize = 128;
+/// Added to each message's size, which bounds the number of messages in a range.
+const MESSAGE_OVERHEAD: usize = 128;
 
 /// A replica's hash at one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Digest {
-    /// The entry with the request.
+    /// Log index of the request.
     pub entry: u64,
     /// Equal on all intact replicas.
     pub hash: u64,
@@ -29,10 +29,10 @@ pub struct Digest {
     pub is_last: bool,
 }
 
-impl<B: Blocks> Stream<B> {
-    /// Has every replica hash its content, with the messages from sequence `from` on.
+impl<B: BlockStorage> Stream<B> {
+    /// Asks every replica to hash its state and the messages starting at `from`.
     pub fn request_digest(&self, from: u64, out: &mut Effects) {
-        push_record(&mut out.propose, Kind::Time, |body| body.extend_from_slice(&from.to_le_bytes()));
+        push_record(&mut out.propose, RecordKind::Time, |body| body.extend_from_slice(&from.to_le_bytes()));
     }
 
     /// The result of the last request; None if there was none, or a message could not be read.
@@ -42,18 +42,18 @@ impl<B: Blocks> Stream<B> {
 
     pub(super) fn hash_content(&mut self, from: u64) -> Option<Digest> {
         let totals = self.store.totals();
-        let mut facts = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
-        self.consumers.describe(&mut facts);
-        let (mut hash, mut bytes, mut next) = (siphash((0, 0), &facts), 0, self.store.next_from(from));
+        let mut state = [totals.messages, totals.last_seq].map(u64::to_le_bytes).concat();
+        self.consumers.write_digest(&mut state);
+        let (mut hash, mut bytes, mut next) = (siphash((0, 0), &state), 0, self.store.next_from(from));
         while let Some(seq) = next.filter(|_| bytes < RANGE_BYTES) {
             let Message { time_ns, subject, headers, payload, .. } = self.store.message(seq)?;
             hash = siphash((hash, seq), subject);
             hash = siphash((hash, time_ns as u64), headers);
             hash = siphash((hash, 0), payload);
-            bytes += MESSAGE_BYTES + subject.len() + headers.len() + payload.len();
+            bytes += MESSAGE_OVERHEAD + subject.len() + headers.len() + payload.len();
             next = self.store.next_from(seq + 1);
         }
-        self.store.rest();
+        self.store.drop_caches();
         Some(Digest {
             entry: self.applied,
             hash,

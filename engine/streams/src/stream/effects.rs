@@ -1,24 +1,24 @@
-//! What a stream wants done: messages sent, records put into the log, questions answered, events noted.
+//! A stream's output: outgoing messages, Raft proposals, command responses and events.
 //!
-//! Everything goes into flat buffers that the caller empties and hands back: nothing is allocated per message.
+//! The caller drains and reuses these flat buffers, so there is no allocation per message.
 
 use crate::error_codes::ErrorCode;
-use natsfleet_core::outgoing::ask;
-pub(crate) use natsfleet_core::outgoing::Sending;
-pub use natsfleet_core::outgoing::{outgoing, Outgoing};
+use natsfleet_core::stream_output::push_probe;
+pub(crate) use natsfleet_core::stream_output::MessageWriter;
+pub use natsfleet_core::stream_output::{decode_messages, OutgoingMessage};
 
-/// Why an order was refused, as the API says it.
+/// A JetStream API error.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
-    /// The class of the error, as in HTTP.
+pub struct ApiError {
+    /// HTTP-style status code.
     pub code: u16,
-    /// Its number in the API.
+    /// JetStream error code.
     pub err_code: u16,
-    /// Its text.
+    /// Error description.
     pub description: String,
 }
 
-impl Refusal {
+impl ApiError {
     /// Creates an error with a specific description. `From<ErrorCode>` uses the default one.
     pub fn new(error: ErrorCode, description: impl Into<String>) -> Self {
         Self { code: error.status(), err_code: error as u16, description: description.into() }
@@ -30,81 +30,81 @@ impl Refusal {
     }
 }
 
-impl From<ErrorCode> for Refusal {
+impl From<ErrorCode> for ApiError {
     fn from(error: ErrorCode) -> Self {
         Self::new(error, error.description())
     }
 }
 
-/// The effects of one or several calls. The caller takes what it wants and clears the rest.
+/// Output accumulated over one or more calls. The caller drains or clears it.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Messages for the forwarding thread, as [`natsfleet_core::outgoing`] has them.
+    /// Messages for the forwarding thread, in the format of [`natsfleet_core::outgoing`].
     pub outgoing: Vec<u8>,
-    /// Records for the next entry of this stream ([`crate::entry::Entry::records`]). Only a leader has any.
+    /// Records for the stream's next entry ([`crate::entry::EntryBuilder::push_records`]). Only the leader produces
+    /// them.
     pub propose: Vec<u8>,
-    /// Answers to orders, by ticket: the JSON of the API's answer without its type, or why not.
-    pub answers: Vec<(u64, Result<String, Refusal>)>,
-    /// What happened, one JSON object each, for advisories and the control plane's books. `what` names it; all but `gap`
-    /// have `consumer`, its name:
+    /// Command results by request ID: the API response JSON without its `type`, or an error.
+    pub responses: Vec<(u64, Result<String, ApiError>)>,
+    /// Events for advisories and the control plane, one JSON object each. `what` is the event type. All except `gap`
+    /// and `batch_abandoned` name a `consumer`.
     ///
-    /// | `what` | when | further members |
+    /// | `what` | Meaning | Other fields |
     /// |---|---|---|
-    /// | `nak` | a client wants a message again | `consumer_seq`, `stream_seq`, `deliveries` |
-    /// | `terminated` | a message is never delivered again | the same, and `reason` if there is one |
-    /// | `max_deliver` | it was delivered as often as allowed | the same |
-    /// | `acknowledged` | a sampled acknowledgement | the same, and `ack_time` in nanoseconds |
-    /// | `pinned`, `unpinned` | a client got or lost its group | `group`, `pinned_id` or `reason` |
-    /// | `resumed` | its pause is over without a request | `pause_until` |
-    /// | `inactive` | nobody used it for its `inactive_threshold`: it is to be deleted | |
-    /// | `stuck` | it should deliver and does not: a fault | |
-    /// | `batch_abandoned` | a batch will not be stored; without `consumer` | `batch`, `reason` |
-    /// | `gap` | a message of another stream is missing: it is to be followed anew | `source` |
-    pub notes: Vec<String>,
+    /// | `nak` | a client requested redelivery | `consumer_seq`, `stream_seq`, `deliveries` |
+    /// | `terminated` | a message will not be redelivered | as `nak`, and an optional `reason` |
+    /// | `max_deliver` | a message reached `max_deliver` | as `nak` |
+    /// | `acknowledged` | a sampled ack | as `nak`, and `ack_time` in nanoseconds |
+    /// | `pinned`, `unpinned` | a group's pinned client changed | `group`, `pinned_id` or `reason` |
+    /// | `resumed` | a pause expired | `pause_until` |
+    /// | `inactive` | `inactive_threshold` expired; delete the consumer | |
+    /// | `stuck` | delivery is possible but not happening (a fault) | |
+    /// | `batch_abandoned` | an atomic batch was discarded | `batch`, `reason` |
+    /// | `gap` | a sourced message is missing; recreate the consumer | `source` |
+    pub events: Vec<String>,
 }
 
 impl Effects {
-    /// Forgets everything and keeps the room.
+    /// Clears all buffers and keeps their capacity.
     pub fn clear(&mut self) {
         self.outgoing.clear();
         self.propose.clear();
-        self.answers.clear();
-        self.notes.clear();
+        self.responses.clear();
+        self.events.clear();
     }
 
-    /// True when there is nothing to do.
+    /// Returns whether there is no output.
     pub fn is_empty(&self) -> bool {
-        self.outgoing.is_empty() && self.propose.is_empty() && self.answers.is_empty() && self.notes.is_empty()
+        self.outgoing.is_empty() && self.propose.is_empty() && self.responses.is_empty() && self.events.is_empty()
     }
 
     /// Sends a message.
     pub fn send(&mut self, address: Address, subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
-        let mut sending = self.sending(address);
-        sending.subject(|out| out.extend_from_slice(subject));
-        sending.reply(|out| out.extend_from_slice(reply));
-        sending.headers(|out| out.extend_from_slice(headers));
-        sending.payload(|out| out.extend_from_slice(payload));
+        let mut builder = self.begin_message(address);
+        builder.subject(|out| out.extend_from_slice(subject));
+        builder.reply(|out| out.extend_from_slice(reply));
+        builder.headers(|out| out.extend_from_slice(headers));
+        builder.payload(|out| out.extend_from_slice(payload));
     }
 
-    /// Asks whether anybody listens: what has a watch comes back if nobody does.
-    pub(crate) fn ask(&mut self, address: Address, subject: &[u8]) {
-        ask(&mut self.outgoing, address.account, address.watch, subject);
+    /// Checks for interest in `subject`. The watch ID is reported back if there is none.
+    pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8]) {
+        push_probe(&mut self.outgoing, address.account, address.watch, subject);
     }
 
-    /// Sends a message whose parts are written one after another, in this order: subject, reply, headers, payload.
-    /// Those left out are empty.
+    /// Starts a message. Write its parts in order: subject, reply, headers, payload. Omitted parts are empty.
     #[inline]
-    pub(crate) fn sending(&mut self, address: Address) -> Sending<'_> {
-        Sending::begin(&mut self.outgoing, address.account, address.watch)
+    pub(crate) fn begin_message(&mut self, address: Address) -> MessageWriter<'_> {
+        MessageWriter::begin(&mut self.outgoing, address.account, address.watch)
     }
 }
 
-/// In which account a message is sent, and whether somebody wants to know that nobody got it.
+/// The account of an outgoing message, and its optional watch ID.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Address {
-    /// The engine's number of the account.
+    /// The engine's account ID.
     pub account: u32,
-    /// Comes back when nobody got the message; the lower half is 0 for no wish to hear.
+    /// Reported back if the message has no subscriber, unless the lower 32 bits are 0.
     pub watch: u64,
 }
 
@@ -113,11 +113,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_read_as_they_were_sent() {
+    fn outgoing_messages_round_trip() {
         let mut effects = Effects::default();
         effects.send(Address { account: 7, watch: 9 }, b"a.b", b"reply", b"NATS/1.0\r\n\r\n", b"payload");
-        effects.sending(Address::default()).subject(|out| out.extend_from_slice(b"x"));
-        let read: Vec<_> = outgoing(&effects.outgoing).collect();
+        effects.begin_message(Address::default()).subject(|out| out.extend_from_slice(b"x"));
+        let read: Vec<_> = decode_messages(&effects.outgoing).collect();
         assert_eq!(read.len(), 2);
         assert_eq!(
             (read[0].account, read[0].watch, read[0].subject, read[0].reply),

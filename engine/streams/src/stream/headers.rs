@@ -1,8 +1,8 @@
-//! What a publisher wishes, as the headers of a message say it.
+//! Parsing of `Nats-*` publish headers, and header block encoding.
 
-/// The headers that a stream looks at. Those that are absent are None.
+/// The headers that affect how a stream stores a message.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Wishes<'a> {
+pub(super) struct PublishHeaders<'a> {
     pub(super) msg_id: Option<&'a [u8]>,
     pub(super) expected_stream: Option<&'a [u8]>,
     pub(super) expected_last_seq: Option<u64>,
@@ -11,60 +11,60 @@ pub(super) struct Wishes<'a> {
     pub(super) expected_last_msg_id: Option<&'a [u8]>,
     pub(super) rollup: Option<&'a [u8]>,
     pub(super) ttl: Option<&'a [u8]>,
-    /// Why a subject had to be told that it is empty.
+    /// `Nats-Marker-Reason` of a subject delete marker.
     pub(super) marker: Option<&'a [u8]>,
-    /// What to add to the subject's counter.
+    /// `Nats-Incr`: the counter increment.
     pub(super) increment: Option<&'a [u8]>,
     pub(super) schedules: bool,
     pub(super) sourced: bool,
-    /// Of a batch: its name, the number of the message in it, and whether it ends here.
+    /// Atomic batch ID.
     pub(super) batch: Option<&'a [u8]>,
     pub(super) batch_seq: Option<u64>,
     pub(super) batch_commit: Option<&'a [u8]>,
     pub(super) api_level: Option<&'a [u8]>,
 }
 
-impl<'a> Wishes<'a> {
+impl<'a> PublishHeaders<'a> {
     /// Reads a header block.
     #[inline]
-    pub(super) fn of(headers: &'a [u8]) -> Self {
+    pub(super) fn parse(headers: &'a [u8]) -> Self {
         if headers.is_empty() {
             return Self::default();
         }
-        Self::read(headers)
+        Self::parse_fields(headers)
     }
 
-    fn read(headers: &'a [u8]) -> Self {
-        let mut wishes = Self::default();
+    fn parse_fields(headers: &'a [u8]) -> Self {
+        let mut parsed = Self::default();
         for (name, value) in fields(headers) {
             let Some(name) = name.strip_prefix(b"Nats-") else { continue };
             let number = || std::str::from_utf8(value).ok()?.parse().ok();
             match name {
-                b"Msg-Id" => keep(&mut wishes.msg_id, Some(value).filter(|id| !id.is_empty())),
-                b"Expected-Stream" => keep(&mut wishes.expected_stream, Some(value)),
-                b"Expected-Last-Sequence" => keep(&mut wishes.expected_last_seq, number()),
-                b"Expected-Last-Subject-Sequence" => keep(&mut wishes.expected_last_subject_seq, number()),
-                b"Expected-Last-Subject-Sequence-Subject" => keep(&mut wishes.expected_subject, Some(value)),
-                b"Expected-Last-Msg-Id" => keep(&mut wishes.expected_last_msg_id, Some(value)),
-                b"Rollup" => keep(&mut wishes.rollup, Some(value).filter(|value| !value.is_empty())),
-                b"TTL" => keep(&mut wishes.ttl, Some(value).filter(|value| !value.is_empty())),
-                b"Marker-Reason" => keep(&mut wishes.marker, Some(value)),
-                b"Incr" => keep(&mut wishes.increment, Some(value)),
-                b"Stream-Source" => wishes.sourced = true,
-                b"Batch-Id" => keep(&mut wishes.batch, Some(value)),
-                b"Batch-Sequence" => keep(&mut wishes.batch_seq, number()),
-                b"Batch-Commit" => keep(&mut wishes.batch_commit, Some(value)),
-                b"Required-Api-Level" => keep(&mut wishes.api_level, Some(value)),
-                name => wishes.schedules |= name.starts_with(b"Schedule"),
+                b"Msg-Id" => set_once(&mut parsed.msg_id, Some(value).filter(|id| !id.is_empty())),
+                b"Expected-Stream" => set_once(&mut parsed.expected_stream, Some(value)),
+                b"Expected-Last-Sequence" => set_once(&mut parsed.expected_last_seq, number()),
+                b"Expected-Last-Subject-Sequence" => set_once(&mut parsed.expected_last_subject_seq, number()),
+                b"Expected-Last-Subject-Sequence-Subject" => set_once(&mut parsed.expected_subject, Some(value)),
+                b"Expected-Last-Msg-Id" => set_once(&mut parsed.expected_last_msg_id, Some(value)),
+                b"Rollup" => set_once(&mut parsed.rollup, Some(value).filter(|value| !value.is_empty())),
+                b"TTL" => set_once(&mut parsed.ttl, Some(value).filter(|value| !value.is_empty())),
+                b"Marker-Reason" => set_once(&mut parsed.marker, Some(value)),
+                b"Incr" => set_once(&mut parsed.increment, Some(value)),
+                b"Stream-Source" => parsed.sourced = true,
+                b"Batch-Id" => set_once(&mut parsed.batch, Some(value)),
+                b"Batch-Sequence" => set_once(&mut parsed.batch_seq, number()),
+                b"Batch-Commit" => set_once(&mut parsed.batch_commit, Some(value)),
+                b"Required-Api-Level" => set_once(&mut parsed.api_level, Some(value)),
+                name => parsed.schedules |= name.starts_with(b"Schedule"),
             }
         }
-        wishes
+        parsed
     }
 }
 
-fn keep<T>(place: &mut Option<T>, value: Option<T>) {
-    if place.is_none() {
-        *place = value;
+fn set_once<T>(slot: &mut Option<T>, value: Option<T>) {
+    if slot.is_none() {
+        *slot = value;
     }
 }
 
@@ -83,17 +83,17 @@ pub(crate) fn fields(headers: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     })
 }
 
-/// Writes a header block with lines added behind those it has.
+/// Writes a header block, with extra lines appended by `more`.
 pub(crate) fn push_with(out: &mut Vec<u8>, headers: &[u8], more: impl FnOnce(&mut Vec<u8>)) {
     match headers.strip_suffix(b"\r\n") {
-        Some(open) => out.extend_from_slice(open),
+        Some(unterminated) => out.extend_from_slice(unterminated),
         None => out.extend_from_slice(b"NATS/1.0\r\n"),
     }
     more(out);
     out.extend_from_slice(b"\r\n");
 }
 
-/// Copies a header block without some lines, and with others behind.
+/// Like `push_with`, but omits the headers for which `drop` is true.
 pub(crate) fn push_without(
     out: &mut Vec<u8>,
     headers: &[u8],
@@ -108,7 +108,7 @@ pub(crate) fn push_without(
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes one line of a header block with a number in it.
+/// Writes a header line with a numeric value.
 pub(crate) fn push_number(out: &mut Vec<u8>, name: &str, number: u64) {
     push_line(out, name, itoa::Buffer::new().format(number).as_bytes());
 }
@@ -120,32 +120,32 @@ pub(crate) fn push_line(out: &mut Vec<u8>, name: &str, value: &[u8]) {
     }
 }
 
-/// How long a message may live.
+/// A per-message TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Life {
-    /// As long as the stream says.
-    Usual,
-    /// As long as it wants, whatever the stream says.
-    Forever,
-    /// So many nanoseconds.
-    For(i64),
+pub(super) enum Ttl {
+    /// The stream's `max_age` applies.
+    StreamDefault,
+    /// Never expires, regardless of `max_age`.
+    Never,
+    /// Expires after this many nanoseconds.
+    After(i64),
 }
 
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// Reads `Nats-TTL`: whole seconds, a duration of at least one, or `never`. None when it is neither.
-pub(super) fn life(ttl: &[u8]) -> Option<Life> {
+/// Parses `Nats-TTL`: whole seconds, a duration of at least one second, or `never`. Returns `None` if invalid.
+pub(super) fn parse_ttl(ttl: &[u8]) -> Option<Ttl> {
     let text = std::str::from_utf8(ttl).ok()?;
     if text == "never" {
-        return Some(Life::Forever);
+        return Some(Ttl::Never);
     }
     let ns = match text.parse::<i64>() {
         Ok(seconds) => seconds.checked_mul(SECOND_NS)?,
         Err(_) => crate::times::parse_duration(text)?,
     };
     match ns {
-        0 => Some(Life::Usual),
-        SECOND_NS.. => Some(Life::For(ns)),
+        0 => Some(Ttl::StreamDefault),
+        SECOND_NS.. => Some(Ttl::After(ns)),
         _ => None,
     }
 }
@@ -155,28 +155,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wishes_are_read_among_other_headers() {
+    fn parses_publish_headers() {
         let headers =
             b"NATS/1.0\r\nA: b\r\nNats-Msg-Id:  x 1 \r\nNats-Expected-Last-Sequence: 7\r\nNats-Rollup: sub\r\n\r\n";
-        let wishes = Wishes::of(headers);
-        assert_eq!((wishes.msg_id, wishes.expected_last_seq), (Some(&b"x 1"[..]), Some(7)));
-        assert_eq!((wishes.rollup, wishes.ttl, wishes.schedules), (Some(&b"sub"[..]), None, false));
-        assert_eq!(Wishes::of(b""), Wishes::default());
-        assert!(Wishes::of(b"NATS/1.0\r\nNats-Schedule-Target: x\r\n\r\n").schedules);
+        let parsed = PublishHeaders::parse(headers);
+        assert_eq!((parsed.msg_id, parsed.expected_last_seq), (Some(&b"x 1"[..]), Some(7)));
+        assert_eq!((parsed.rollup, parsed.ttl, parsed.schedules), (Some(&b"sub"[..]), None, false));
+        assert_eq!(PublishHeaders::parse(b""), PublishHeaders::default());
+        assert!(PublishHeaders::parse(b"NATS/1.0\r\nNats-Schedule-Target: x\r\n\r\n").schedules);
     }
 
     #[test]
-    fn lives_are_read_as_the_reference_says() {
+    fn parses_ttl_values() {
         for (text, want) in [
-            ("5", Some(Life::For(5 * SECOND_NS))),
-            ("1m30s", Some(Life::For(90 * SECOND_NS))),
-            ("never", Some(Life::Forever)),
-            ("0", Some(Life::Usual)),
+            ("5", Some(Ttl::After(5 * SECOND_NS))),
+            ("1m30s", Some(Ttl::After(90 * SECOND_NS))),
+            ("never", Some(Ttl::Never)),
+            ("0", Some(Ttl::StreamDefault)),
             ("500ms", None),
             ("-1", None),
             ("x", None),
         ] {
-            assert_eq!(life(text.as_bytes()), want, "{text}");
+            assert_eq!(parse_ttl(text.as_bytes()), want, "{text}");
         }
     }
 }

@@ -1,216 +1,217 @@
-//! The rules of a stream: what may be published, what is kept, what is answered.
+//! The stream state machine: publishing, retention and queries.
 //!
-//! A stream and its consumers are one group of the log. [`Stream::apply`] carries out committed entries, the same way on
-//! every replica; only the leader answers and delivers ([`Stream::lead`]).
+//! A stream and its consumers form one Raft group. [`Stream::apply`] applies committed entries identically on every
+//! replica; only the leader responds and delivers ([`Stream::set_leader`]).
 //!
-//! What is asked of the caller:
-//! - Publishes go into an entry as they are ([`crate::entry::Entry::publishes`]); everything else that is heard goes to
-//!   [`Stream::heard`]. What [`Effects::propose`] holds goes into the next entry.
-//! - `lead(true)` comes after every entry of earlier leaders was applied.
-//! - An entry is applied once it is committed, in order of its index, each index once.
-//! - While [`Stream::trouble`] says something, publishes are refused: the log takes them, but the blocks do not. The leader's
-//!   [`Stream::tick`] tries again.
+//! The caller must:
+//! - Put publishes into an entry unchanged ([`crate::entry::EntryBuilder::push_publishes`]), pass other input to
+//!   [`Stream::handle_inbound`], and add [`Effects::propose`] to the next entry.
+//! - Call `set_leader(true)` only after all entries of earlier terms are applied.
+//! - Apply each committed entry exactly once, in index order.
+//! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
+//!   The leader's [`Stream::tick`] retries the write.
 
 mod apply;
 mod archive;
-mod batches;
+mod atomic_batch;
+mod checkpoint;
 mod clock;
+mod commands;
+mod compiled_config;
 mod config;
-mod copies;
 mod counters;
 mod dedupe;
 mod digest;
-mod direct;
+mod direct_get;
+mod dispatch;
 mod effects;
-mod flows;
+mod fast_batch;
 pub(crate) mod headers;
-mod hear;
-mod open;
-mod orders;
 mod publish;
+mod queries;
 mod removal;
 mod retention;
-mod rules;
+mod sourcing;
 #[cfg(test)]
 pub(crate) mod tests;
-mod view;
 
 pub use clock::CLOCK_STEP_NS;
 pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, TransformConfig};
 pub use digest::Digest;
-pub use effects::{outgoing, Address, Effects, Outgoing, Refusal};
+pub use effects::{decode_messages, Address, ApiError, Effects, OutgoingMessage};
 
-pub use hear::What;
+pub use dispatch::InboundKind;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use natsfleet_core::hash::Rng;
 
-use crate::consumer::{Consumers, Sent};
-use crate::store::{Blocks, StorageFault, Store};
-use batches::Batch;
-use copies::{Following, Taken};
+use crate::consumer::{Consumers, RecentDeliveries};
+use crate::store::{BlockStorage, StorageError, Store};
+use atomic_batch::AtomicBatch;
+use compiled_config::CompiledConfig;
 use dedupe::Dedupe;
-use flows::Flow;
-use rules::Rules;
+use fast_batch::FastBatch;
+use sourcing::{SourceProgress, SourceSubscription};
 
-/// Who a stream is, as long as this process runs.
+/// A stream's identity and settings, fixed for the lifetime of the process.
 #[derive(Debug, Clone, Default)]
-pub struct Setup {
-    /// Its name.
+pub struct StreamSetup {
+    /// Stream name.
     pub name: String,
-    /// The engine's number of its account: where messages are sent.
+    /// The engine's ID of the account in which messages are sent.
     pub account: u32,
-    /// Its group in the log; the upper half of every `watch`.
+    /// Raft group ID; the upper half of every `watch`.
     pub group: u32,
-    /// Differs from every other process and from earlier starts of this one: tickets of theirs are not answered here.
-    pub origin: u64,
-    /// JetStream's domain, or nothing.
+    /// Unique to this run of this process, so that it responds only to its own commands.
+    pub process_id: u64,
+    /// JetStream domain; empty if none.
     pub domain: String,
-    /// `$JS.ACK.` subjects with domain and account; the account's hash then, else nothing.
+    /// Account hash for `$JS.ACK.` subjects with domain and account; empty for the short format.
     pub ack_account: String,
-    /// For hashing, and for choices that need no secrecy.
+    /// Seed for hashing and non-cryptographic randomness.
     pub seed: u64,
-    /// The largest payload of the server: bursts of rate-limited consumers.
+    /// The server's `max_payload`, used as the burst size of rate-limited consumers.
     pub payload_bytes_max: u64,
-    /// Its messages are in memory and end with the process: only there `storage: memory` is taken at its word.
+    /// Whether messages are kept only in memory and lost on exit. `storage: memory` alone does not imply this.
     pub in_memory: bool,
 }
 
-/// What was found when a stream was opened.
+/// The result of opening a stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
-    /// The entry up to which everything is there; the log's later ones are to be applied again.
+pub struct OpenReport {
+    /// Log index of the checkpoint. Later entries must be applied again.
     pub applied: u64,
-    /// What is not as it should be, one sentence each.
-    pub findings: Vec<String>,
+    /// Problems found while opening.
+    pub warnings: Vec<String>,
 }
 
 /// Why a stream cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Damage {
-    /// A file that is needed is damaged or missing: the replica is to be rebuilt from its peers.
-    File(String),
-    /// The system refused; a later attempt may succeed.
-    Storage(StorageFault),
+pub enum OpenError {
+    /// A required file is corrupt or missing. The replica must be rebuilt from its peers.
+    Corrupt(String),
+    /// A storage error; a later attempt may succeed.
+    Storage(StorageError),
 }
 
-impl fmt::Display for Damage {
+impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File(what) => f.write_str(what),
+            Self::Corrupt(reason) => f.write_str(reason),
             Self::Storage(fault) => fault.fmt(f),
         }
     }
 }
 
-impl std::error::Error for Damage {}
+impl std::error::Error for OpenError {}
 
-impl From<StorageFault> for Damage {
-    fn from(fault: StorageFault) -> Self {
+impl From<StorageError> for OpenError {
+    fn from(fault: StorageError) -> Self {
         Self::Storage(fault)
     }
 }
 
 /// A stream with its consumers.
 #[derive(Debug)]
-pub struct Stream<B: Blocks> {
-    setup: Setup,
+pub struct Stream<B: BlockStorage> {
+    setup: StreamSetup,
     config: StreamConfig,
-    rules: Rules,
+    compiled: CompiledConfig,
     store: Store<B>,
     consumers: Consumers,
     dedupe: Dedupe,
-    /// When messages with a life of their own end.
-    ends: BTreeSet<(i64, u64)>,
-    /// Messages up to here are not looked at for their age: they may stay for ever.
-    spared_to: u64,
-    /// The oldest message and its time, once it was looked at.
+    /// Expiry time and sequence of each message with a TTL.
+    ttl_deadlines: BTreeSet<(i64, u64)>,
+    /// Messages up to this sequence never expire, so the `max_age` scan skips them.
+    age_exempt_until: u64,
+    /// Cached sequence and timestamp of the oldest message.
     oldest: (u64, i64),
     last_msg_id: Vec<u8>,
-    /// The time of the last entry: what replicas take for now.
+    /// The replicated clock, taken from entry timestamps.
     time_ns: i64,
     applied: u64,
-    /// The entries of the last two checkpoints.
-    saved: (u64, u64),
+    /// Log indexes of the last two checkpoints.
+    checkpoint_indexes: (u64, u64),
     hash: u64,
     digest: Option<Digest>,
-    /// The first message after the clock was set back, with its time.
+    /// Sequence and timestamp of the first message after the clock was stepped back.
     after_step: (u64, i64),
-    /// A message was erased since the owner last asked.
+    /// A message was erased since the last `take_erased`.
     has_erased: bool,
-    leads: bool,
-    /// Another member is about to lead: nothing is delivered.
-    rests: bool,
+    is_leader: bool,
+    /// Delivery is suspended for a leadership transfer.
+    transferring: bool,
     /// The router has paused its deliveries until a route catches up.
     paused: bool,
-    /// When time itself was last put into the log.
+    /// When a time record was last proposed.
     time_proposed_ns: i64,
-    /// When blocks that the disk refuses were last tried again.
-    tried_ns: i64,
-    sent: Sent,
+    /// When failed block writes were last retried.
+    last_retry_ns: i64,
+    recent_deliveries: RecentDeliveries,
     rng: Rng,
-    /// For subjects and headers that are not stored as they came.
+    /// Reusable buffers for rewritten subjects and headers.
     scratch: (Vec<u8>, Vec<u8>),
-    /// Batches that are not complete.
-    batches: BTreeMap<Vec<u8>, Batch>,
-    /// Fast batches that are not complete.
-    flows: BTreeMap<Vec<u8>, Flow>,
-    /// How far other streams were copied, by source, and what comes from them now.
-    taken: BTreeMap<u64, Taken>,
-    following: Vec<Following>,
-    /// Messages that somebody does not need any more.
+    /// Open atomic batches, by ID.
+    batches: BTreeMap<Vec<u8>, AtomicBatch>,
+    /// Open fast batches, by ID.
+    fast_batches: BTreeMap<Vec<u8>, FastBatch>,
+    /// Progress of the mirror or sources, by source key.
+    source_progress: BTreeMap<u64, SourceProgress>,
+    source_subscriptions: Vec<SourceSubscription>,
+    /// Reusable buffer for sequences that a consumer has released.
     released: Vec<u64>,
 }
 
-impl<B: Blocks> Stream<B> {
+impl<B: BlockStorage> Stream<B> {
     /// The last entry that was applied.
     pub fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// Over the counters after each entry: equal on replicas that have applied the same entries.
+    /// Returns a hash of the totals after each entry. It is equal on replicas that applied the same entries.
     pub fn running_hash(&self) -> u64 {
         self.hash
     }
 
-    /// Whether a message was erased since the last call. Its payload is in the WAL until the owner removes it there.
+    /// Returns whether a message was erased since the last call. Its payload stays in the WAL until the caller flushes
+    /// it.
     pub fn take_erased(&mut self) -> bool {
         std::mem::take(&mut self.has_erased)
     }
 
-    /// About how many bytes two checkpoints would free.
+    /// Estimates the bytes that two checkpoints would free.
     pub fn garbage_bytes(&self) -> u64 {
         self.store.garbage_bytes()
     }
 
-    /// Whether messages were found that cannot be read.
-    pub fn is_damaged(&self) -> bool {
+    /// Returns whether corrupt messages were found.
+    pub fn is_corrupt(&self) -> bool {
         !self.store.lost().is_empty()
     }
 
-    /// Why publishes must be refused at the moment.
-    pub fn trouble(&self) -> Option<&StorageFault> {
-        self.store.trouble()
+    /// Returns the storage error for which publishes must currently be rejected, if any.
+    pub fn write_error(&self) -> Option<&StorageError> {
+        self.store.write_error()
     }
 
-    /// How many bytes its messages are counted for.
+    /// Returns the total message size as reported by the API.
     pub fn bytes(&self) -> u64 {
         self.store.totals().bytes
     }
 
-    /// The configuration that counts.
+    /// Returns the current configuration.
     pub fn config(&self) -> &StreamConfig {
         &self.config
     }
 
-    /// Who it is.
-    pub fn setup(&self) -> &Setup {
+    /// Returns the stream's identity and settings.
+    pub fn setup(&self) -> &StreamSetup {
         &self.setup
     }
 
-    /// Its files, to remove them after the stream was deleted.
+    /// Consumes the stream and returns its storage, so that the files can be deleted.
     pub fn into_blocks(self) -> B {
         self.store.into_blocks()
     }

@@ -1,61 +1,62 @@
-//! The one rule for when consumers let a message go. Limits and age apply on top of it (`removal`).
+//! Retention policies: when consumers cause a message to be removed. Limits and expiry apply in addition (`removal`).
 //!
-//! | retention | a message goes |
+//! | Retention | Removed |
 //! |---|---|
 //! | limits | never |
-//! | work queue | when a consumer that it was delivered to has acknowledged or terminated it |
+//! | work queue | when a consumer that received it has acknowledged or terminated it |
 //! | interest | when no consumer needs it |
 //!
-//! A consumer needs a message that its filter matches and that it has yet to deliver, and one that it has delivered without an
-//! acknowledgement, also after `max_deliver` or a change of its filter. With `ack_policy: none`, delivery is the acknowledgement.
+//! A consumer needs each matching message that it has yet to deliver, and each delivered but unacknowledged one, even
+//! after `max_deliver` or a filter change. With `ack_policy: none`, delivery counts as the ack.
 
 use super::config::Retention;
 use super::{Effects, Stream};
-use crate::store::Blocks;
+use crate::store::BlockStorage;
 
 #[cfg(test)]
 mod tests;
 
-/// Why a message is looked at.
+/// Why a message is checked for removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
-    /// A consumer that it was delivered to is done with it.
+pub(super) enum ReleaseCause {
+    /// A consumer acknowledged or terminated it.
     Consumed,
-    /// A consumer went or changed, or the stream's retention did.
+    /// A consumer was deleted or updated, or the retention policy changed.
     ConsumersChanged,
 }
 
-impl<B: Blocks> Stream<B> {
-    /// True when consumers remove nothing.
+impl<B: BlockStorage> Stream<B> {
+    /// Returns whether acks never remove messages.
     #[inline]
     pub(super) fn keeps_all(&self) -> bool {
         self.config.retention == Retention::Limits
     }
 
-    /// Whether a new message would go at once.
+    /// Returns whether interest retention would discard a new message on `subject` immediately.
     #[inline]
-    pub(super) fn is_unwanted(&mut self, subject: &[u8]) -> bool {
-        self.config.retention == Retention::Interest && !self.consumers.need(self.store.totals().last_seq + 1, subject)
+    pub(super) fn lacks_interest(&mut self, subject: &[u8]) -> bool {
+        self.config.retention == Retention::Interest
+            && !self.consumers.any_needs(self.store.totals().last_seq + 1, subject)
     }
 
-    /// Removes a message if the rule says so.
-    pub(super) fn release(&mut self, seq: u64, cause: Cause, out: &mut Effects) {
+    /// Removes a message if the retention policy allows it.
+    pub(super) fn release(&mut self, seq: u64, cause: ReleaseCause, out: &mut Effects) {
         let Some(subject) = self.store.subject_of(seq).and_then(|id| self.store.subject(id)) else { return };
-        let may_go = match self.config.retention {
+        let removable = match self.config.retention {
             Retention::Limits => false,
-            Retention::WorkQueue => cause == Cause::Consumed,
-            Retention::Interest => !self.consumers.need(seq, subject.name()),
+            Retention::WorkQueue => cause == ReleaseCause::Consumed,
+            Retention::Interest => !self.consumers.any_needs(seq, subject.name()),
         };
-        if may_go {
+        if removable {
             self.delete(seq, out);
         }
     }
 
-    /// Applies the rule to all messages from `from` on, after consumers have changed.
+    /// Rechecks all messages starting at `from`, after consumers have changed.
     pub(super) fn release_from(&mut self, from: u64, out: &mut Effects) {
         let mut next = self.store.next_from(from).filter(|_| self.config.retention == Retention::Interest);
         while let Some(seq) = next {
-            self.release(seq, Cause::ConsumersChanged, out);
+            self.release(seq, ReleaseCause::ConsumersChanged, out);
             next = self.store.next_from(seq + 1);
         }
     }

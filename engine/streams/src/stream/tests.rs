@@ -1,25 +1,25 @@
-//! Streams by what they do, with entries as the log would give them.
+//! Stream behaviour tests, driven by committed entries.
 
 use proptest::prelude::*;
 use serde_json::{json, Value};
 
 use super::*;
-use crate::entry::{Entry, Heard};
+use crate::entry::{EntryBuilder, InboundMessage};
 use crate::store::MemoryBlocks;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A stream whose log commits at once.
-pub(crate) struct Bench {
+/// A leader stream whose proposals commit immediately.
+pub(crate) struct Harness {
     pub(crate) stream: Stream<MemoryBlocks>,
     pub(crate) now_ns: i64,
     pub(crate) out: Effects,
-    /// What was committed, for followers and restarts.
+    /// Committed entries, for replay on followers and after restarts.
     pub(crate) log: Vec<Vec<u8>>,
-    ticket: u64,
+    request_id: u64,
 }
 
-/// A message that was sent: where, the reply subject, headers, payload.
+/// An outgoing message: subject, reply, headers, payload.
 pub(crate) type Message = (String, String, String, String);
 
 fn text(bytes: &[u8]) -> String {
@@ -32,20 +32,27 @@ pub(crate) fn config(extra: Value) -> StreamConfig {
     StreamConfig::parse(&config.to_string()).unwrap()
 }
 
-pub(crate) fn setup() -> Setup {
-    Setup { name: "S".into(), account: 1, group: 2, origin: 3, payload_bytes_max: 1 << 20, ..Setup::default() }
+pub(crate) fn setup() -> StreamSetup {
+    StreamSetup {
+        name: "S".into(),
+        account: 1,
+        group: 2,
+        process_id: 3,
+        payload_bytes_max: 1 << 20,
+        ..StreamSetup::default()
+    }
 }
 
-impl Bench {
+impl Harness {
     pub(crate) fn new(extra: Value) -> Self {
         let (stream, report) = Stream::open(setup(), config(extra), MemoryBlocks::default()).unwrap();
-        assert_eq!(report, Report::default());
-        let mut bench = Self { stream, now_ns: SECOND, out: Effects::default(), log: Vec::new(), ticket: 0 };
-        bench.stream.lead(true, bench.now_ns, &mut bench.out);
-        bench
+        assert_eq!(report, OpenReport::default());
+        let mut harness = Self { stream, now_ns: SECOND, out: Effects::default(), log: Vec::new(), request_id: 0 };
+        harness.stream.set_leader(true, harness.now_ns, &mut harness.out);
+        harness
     }
 
-    /// Puts into the log what is proposed, and delivers, until nothing happens any more.
+    /// Commits proposals and delivers until the stream is idle.
     pub(crate) fn run(&mut self) {
         loop {
             self.stream.tick(self.now_ns, &mut self.out);
@@ -56,44 +63,44 @@ impl Bench {
                 }
                 continue;
             }
-            let mut entry = Entry::new(self.now_ns);
-            entry.records(&std::mem::take(&mut self.out.propose));
+            let mut entry = EntryBuilder::new(self.now_ns);
+            entry.push_records(&std::mem::take(&mut self.out.propose));
             self.commit(entry);
         }
     }
 
-    pub(crate) fn commit(&mut self, entry: Entry) {
+    pub(crate) fn commit(&mut self, entry: EntryBuilder) {
         let data = entry.into_bytes();
         self.stream.apply(self.log.len() as u64 + 1, &data, &mut self.out);
         self.log.push(data);
     }
 
-    pub(crate) fn pass(&mut self, ns: i64) {
+    pub(crate) fn advance(&mut self, ns: i64) {
         self.now_ns += ns;
         self.run();
     }
 
-    /// What was sent since the last call, questions left out.
+    /// Takes the messages sent since the last call, excluding interest probes.
     pub(crate) fn sent(&mut self) -> Vec<Message> {
         self.run();
-        let sent = outgoing(&self.out.outgoing).filter(|m| !m.is_question);
+        let sent = decode_messages(&self.out.outgoing).filter(|m| !m.is_probe);
         let sent = sent.map(|m| (text(m.subject), text(m.reply), text(m.headers), text(m.payload))).collect();
         self.out.outgoing.clear();
         sent
     }
 
-    pub(crate) fn notes(&mut self) -> Vec<Value> {
-        self.out.notes.drain(..).map(|note| serde_json::from_str(&note).unwrap()).collect()
+    pub(crate) fn events(&mut self) -> Vec<Value> {
+        self.out.events.drain(..).map(|event| serde_json::from_str(&event).unwrap()).collect()
     }
 
-    /// Publishes with headers such as `Nats-Msg-Id: 1`; gives the answer.
+    /// Publishes with headers such as `Nats-Msg-Id: 1` and returns the PubAck.
     pub(crate) fn publish_with(&mut self, subject: &str, headers: &[&str], payload: &str) -> String {
         let block = match headers {
             [] => String::new(),
             _ => format!("NATS/1.0\r\n{}\r\n\r\n", headers.join("\r\n")),
         };
         let mut run = Vec::new();
-        Heard {
+        InboundMessage {
             tag: 0,
             subject: subject.as_bytes(),
             reply: b"ack",
@@ -101,42 +108,48 @@ impl Bench {
             payload: payload.as_bytes(),
         }
         .write(&mut run);
-        let mut entry = Entry::new(self.now_ns);
-        entry.publishes(&run);
+        let mut entry = EntryBuilder::new(self.now_ns);
+        entry.push_publishes(&run);
         let before = self.out.outgoing.len();
         self.commit(entry);
-        let answer = outgoing(&self.out.outgoing[before..]).find(|m| m.subject == b"ack").map(|m| text(m.payload));
-        answer.unwrap_or_default()
+        let response =
+            decode_messages(&self.out.outgoing[before..]).find(|m| m.subject == b"ack").map(|m| text(m.payload));
+        response.unwrap_or_default()
     }
 
     pub(crate) fn publish(&mut self, subject: &str, payload: &str) -> String {
         self.publish_with(subject, &[], payload)
     }
 
-    pub(crate) fn order(&mut self, order: Value) -> Result<Value, Refusal> {
-        self.ticket += 1;
-        self.stream.order(&order.to_string(), self.ticket, self.now_ns, &mut self.out);
+    pub(crate) fn command(&mut self, command: Value) -> Result<Value, ApiError> {
+        self.request_id += 1;
+        self.stream.submit_command(&command.to_string(), self.request_id, self.now_ns, &mut self.out);
         self.run();
-        let (ticket, answer) = self.out.answers.pop().unwrap();
-        assert_eq!(ticket, self.ticket);
-        answer.map(|answer| serde_json::from_str(&answer).unwrap())
+        let (request_id, response) = self.out.responses.pop().unwrap();
+        assert_eq!(request_id, self.request_id);
+        response.map(|response| serde_json::from_str(&response).unwrap())
     }
 
-    pub(crate) fn view(&mut self, question: Value) -> Value {
-        serde_json::from_str(&self.stream.view(&question.to_string(), self.now_ns).unwrap()).unwrap()
+    pub(crate) fn query(&mut self, query: Value) -> Value {
+        serde_json::from_str(&self.stream.query(&query.to_string(), self.now_ns).unwrap()).unwrap()
     }
 
     pub(crate) fn state(&mut self) -> Value {
-        self.view(json!({"info": {"deleted_details": true}}))["state"].take()
+        self.query(json!({"info": {"deleted_details": true}}))["state"].take()
     }
 
     pub(crate) fn headers(&mut self, seq: u64) -> String {
         self.stream.store.message(seq).map(|message| text(message.headers)).unwrap_or_default()
     }
 
-    pub(crate) fn hear(&mut self, what: What, subject: &str, reply: &str, payload: &[u8]) {
-        let heard = Heard { subject: subject.as_bytes(), reply: reply.as_bytes(), payload, ..Heard::default() };
-        self.stream.heard(what, heard, self.now_ns, &mut self.out);
+    pub(crate) fn inject(&mut self, kind: InboundKind, subject: &str, reply: &str, payload: &[u8]) {
+        let message = InboundMessage {
+            subject: subject.as_bytes(),
+            reply: reply.as_bytes(),
+            payload,
+            ..InboundMessage::default()
+        };
+        self.stream.handle_inbound(kind, message, self.now_ns, &mut self.out);
     }
 
     /// All payloads that are stored, with their sequences.
@@ -150,7 +163,7 @@ impl Bench {
     }
 }
 
-fn refused(code: u16, err_code: u16, text: &str) -> String {
+fn error_ack(code: u16, err_code: u16, text: &str) -> String {
     let error = format!(r#"{{"code":{code},"err_code":{err_code},"description":{}}}"#, json!(text));
     format!(r#"{{"error":{error},"stream":"S","seq":0}}"#)
 }
@@ -160,60 +173,60 @@ fn stored(seq: u64) -> String {
 }
 
 #[test]
-fn a_stored_message_is_acknowledged_with_its_sequence() {
-    let mut bench = Bench::new(json!({}));
-    assert_eq!(bench.publish("a.b", "one"), stored(1));
-    assert_eq!(bench.publish("a.c", "two"), stored(2));
-    assert_eq!(bench.stored(), [(1, "one".into()), (2, "two".into())]);
-    let state = bench.state();
+fn pub_ack_has_sequence() {
+    let mut harness = Harness::new(json!({}));
+    assert_eq!(harness.publish("a.b", "one"), stored(1));
+    assert_eq!(harness.publish("a.c", "two"), stored(2));
+    assert_eq!(harness.stored(), [(1, "one".into()), (2, "two".into())]);
+    let state = harness.state();
     assert_eq!((&state["messages"], &state["first_seq"], &state["last_seq"]), (&json!(2), &json!(1), &json!(2)));
     assert_eq!((&state["first_ts"], &state["num_subjects"]), (&json!("1970-01-01T00:00:01Z"), &json!(2)));
     assert_eq!(state["bytes"], json!(2 * (30 + 3 + 3)));
 }
 
 #[test]
-fn a_duplicate_gets_the_first_sequence_within_the_window() {
-    let mut bench = Bench::new(json!({}));
-    assert_eq!(bench.publish_with("a.b", &["Nats-Msg-Id: x"], "1"), stored(1));
-    assert_eq!(bench.publish_with("a.c", &["Nats-Msg-Id: x"], "2"), r#"{"stream":"S","seq":1,"duplicate": true}"#);
-    assert_eq!(bench.publish_with("a.c", &["Nats-Expected-Last-Msg-Id: x"], "3"), stored(2));
+fn duplicate_within_window_gets_original_sequence() {
+    let mut harness = Harness::new(json!({}));
+    assert_eq!(harness.publish_with("a.b", &["Nats-Msg-Id: x"], "1"), stored(1));
+    assert_eq!(harness.publish_with("a.c", &["Nats-Msg-Id: x"], "2"), r#"{"stream":"S","seq":1,"duplicate": true}"#);
+    assert_eq!(harness.publish_with("a.c", &["Nats-Expected-Last-Msg-Id: x"], "3"), stored(2));
     assert_eq!(
-        bench.publish_with("a.c", &["Nats-Expected-Last-Msg-Id: x"], "4"),
-        refused(400, 10070, "wrong last msg ID: ")
+        harness.publish_with("a.c", &["Nats-Expected-Last-Msg-Id: x"], "4"),
+        error_ack(400, 10070, "wrong last msg ID: ")
     );
-    bench.now_ns += 120 * SECOND;
-    assert_eq!(bench.publish_with("a.b", &["Nats-Msg-Id: x"], "5"), stored(3));
+    harness.now_ns += 120 * SECOND;
+    assert_eq!(harness.publish_with("a.b", &["Nats-Msg-Id: x"], "5"), stored(3));
 }
 
 #[test]
-fn expectations_are_held_against_the_state_that_the_entry_meets() {
-    let mut bench = Bench::new(json!({}));
+fn publish_headers_are_validated_at_apply_time() {
+    let mut harness = Harness::new(json!({}));
     for (headers, want) in [
-        (&["Nats-Expected-Stream: T"][..], refused(400, 10060, "expected stream does not match")),
+        (&["Nats-Expected-Stream: T"][..], error_ack(400, 10060, "expected stream does not match")),
         (&["Nats-Expected-Stream: S"], stored(1)),
-        (&["Nats-Expected-Last-Sequence: 0"], refused(400, 10071, "wrong last sequence: 1")),
+        (&["Nats-Expected-Last-Sequence: 0"], error_ack(400, 10071, "wrong last sequence: 1")),
         (&["Nats-Expected-Last-Sequence: 1"], stored(2)),
-        (&["Nats-Expected-Last-Subject-Sequence: 0"], refused(400, 10071, "wrong last sequence: 2")),
+        (&["Nats-Expected-Last-Subject-Sequence: 0"], error_ack(400, 10071, "wrong last sequence: 2")),
         (&["Nats-Expected-Last-Subject-Sequence: 2"], stored(3)),
         (&["Nats-Expected-Last-Subject-Sequence: 0", "Nats-Expected-Last-Subject-Sequence-Subject: a.x.*"], stored(4)),
         (
             &["Nats-Expected-Last-Subject-Sequence-Subject: a.x.*"],
-            refused(400, 10193, "missing sequence for expected last sequence per subject"),
+            error_ack(400, 10193, "missing sequence for expected last sequence per subject"),
         ),
-        (&["Nats-TTL: 5"], refused(400, 10166, "per-message TTL is disabled")),
-        (&["Nats-Rollup: sub"], refused(500, 10111, "rollup not permitted")),
-        (&["Nats-Schedule: @at x"], refused(400, 10188, "message schedules is disabled")),
-        (&["Nats-Stream-Source: x"], refused(400, 10227, "message stream source header is not allowed")),
-        (&["Nats-Batch-Id: x"], refused(400, 10174, "atomic publish is disabled")),
-        (&["Nats-Incr: 1"], refused(400, 10168, "message counters is disabled")),
+        (&["Nats-TTL: 5"], error_ack(400, 10166, "per-message TTL is disabled")),
+        (&["Nats-Rollup: sub"], error_ack(500, 10111, "rollup not permitted")),
+        (&["Nats-Schedule: @at x"], error_ack(400, 10188, "message schedules is disabled")),
+        (&["Nats-Stream-Source: x"], error_ack(400, 10227, "message stream source header is not allowed")),
+        (&["Nats-Batch-Id: x"], error_ack(400, 10174, "atomic publish is disabled")),
+        (&["Nats-Incr: 1"], error_ack(400, 10168, "message counters is disabled")),
     ] {
-        assert_eq!(bench.publish_with("a.b", headers, "x"), want, "{headers:?}");
+        assert_eq!(harness.publish_with("a.b", headers, "x"), want, "{headers:?}");
     }
 }
 
 #[test]
-fn limits_remove_the_oldest_or_refuse_the_new() {
-    let mut old = Bench::new(json!({"max_msgs": 3, "max_msgs_per_subject": 2}));
+fn limits_follow_discard_policy() {
+    let mut old = Harness::new(json!({"max_msgs": 3, "max_msgs_per_subject": 2}));
     for n in 1..=4 {
         assert_eq!(old.publish(&format!("a.{n}"), "x"), stored(n));
     }
@@ -221,78 +234,78 @@ fn limits_remove_the_oldest_or_refuse_the_new() {
     old.publish("a.4", "x");
     old.publish("a.4", "x");
     assert_eq!(old.seqs(), [3, 5, 6]);
-    let mut bytes = Bench::new(json!({"max_bytes": 80}));
+    let mut bytes = Harness::new(json!({"max_bytes": 80}));
     (0..4).for_each(|_| drop(bytes.publish("a.b", "1234567")));
     assert_eq!(bytes.seqs(), [3, 4]);
-    let mut new = Bench::new(json!({"max_msgs": 2, "max_msgs_per_subject": 1, "discard": "new"}));
+    let mut new = Harness::new(json!({"max_msgs": 2, "max_msgs_per_subject": 1, "discard": "new"}));
     assert_eq!((new.publish("a.1", "x"), new.publish("a.2", "x")), (stored(1), stored(2)));
-    assert_eq!(new.publish("a.3", "x"), refused(503, 10077, "maximum messages exceeded"));
+    assert_eq!(new.publish("a.3", "x"), error_ack(503, 10077, "maximum messages exceeded"));
     assert_eq!((new.publish("a.1", "x"), new.seqs()), (stored(3), vec![2, 3]));
-    let mut each = Bench::new(
+    let mut per_subject = Harness::new(
         json!({"max_msgs_per_subject": 1, "discard": "new", "discard_new_per_subject": true, "max_bytes": 70}),
     );
-    assert_eq!(each.publish("a.1", "x"), stored(1));
-    assert_eq!(each.publish("a.1", "x"), refused(503, 10077, "maximum messages per subject exceeded"));
-    assert_eq!(each.publish("a.2", "1234567"), refused(503, 10077, "maximum bytes exceeded"));
-    let mut size = Bench::new(json!({"max_msg_size": 5}));
-    assert_eq!(size.publish("a.1", "123456"), refused(400, 10054, "message size exceeds maximum allowed"));
+    assert_eq!(per_subject.publish("a.1", "x"), stored(1));
+    assert_eq!(per_subject.publish("a.1", "x"), error_ack(503, 10077, "maximum messages per subject exceeded"));
+    assert_eq!(per_subject.publish("a.2", "1234567"), error_ack(503, 10077, "maximum bytes exceeded"));
+    let mut size = Harness::new(json!({"max_msg_size": 5}));
+    assert_eq!(size.publish("a.1", "123456"), error_ack(400, 10054, "message size exceeds maximum allowed"));
 }
 
 #[test]
-fn messages_expire_by_age_and_by_their_own_wish() {
-    let mut bench = Bench::new(json!({"max_age": 10 * SECOND, "allow_msg_ttl": true}));
-    bench.publish_with("a.1", &["Nats-TTL: never"], "x");
-    bench.publish_with("a.2", &["Nats-TTL: 2"], "x");
-    bench.publish("a.3", "x");
-    assert_eq!(bench.publish_with("a.3", &["Nats-TTL: 1ms"], "x"), refused(400, 10165, "invalid per-message TTL"));
-    assert_eq!(bench.stream.next_due_ns(), Some(3 * SECOND));
-    bench.pass(2 * SECOND);
-    assert_eq!(bench.seqs(), [1, 3]);
-    bench.pass(8 * SECOND);
-    assert_eq!((bench.seqs(), bench.stream.next_due_ns()), (vec![1], None));
+fn messages_expire_by_max_age_and_ttl() {
+    let mut harness = Harness::new(json!({"max_age": 10 * SECOND, "allow_msg_ttl": true}));
+    harness.publish_with("a.1", &["Nats-TTL: never"], "x");
+    harness.publish_with("a.2", &["Nats-TTL: 2"], "x");
+    harness.publish("a.3", "x");
+    assert_eq!(harness.publish_with("a.3", &["Nats-TTL: 1ms"], "x"), error_ack(400, 10165, "invalid per-message TTL"));
+    assert_eq!(harness.stream.next_due_ns(), Some(3 * SECOND));
+    harness.advance(2 * SECOND);
+    assert_eq!(harness.seqs(), [1, 3]);
+    harness.advance(8 * SECOND);
+    assert_eq!((harness.seqs(), harness.stream.next_due_ns()), (vec![1], None));
 }
 
 #[test]
-fn the_last_message_of_a_subject_leaves_a_marker() {
-    let mut bench = Bench::new(json!({
+fn expiry_leaves_subject_delete_marker() {
+    let mut harness = Harness::new(json!({
         "max_age": 10 * SECOND, "allow_msg_ttl": true, "allow_rollup_hdrs": true, "subject_delete_marker_ttl": 60 * SECOND,
     }));
-    bench.publish("a.1", "x");
-    bench.pass(10 * SECOND);
-    let message = bench.stream.store.message(2).unwrap();
+    harness.publish("a.1", "x");
+    harness.advance(10 * SECOND);
+    let message = harness.stream.store.message(2).unwrap();
     let want = "NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: 1m0s\r\nNats-Rollup: sub\r\n\r\n";
     assert_eq!((text(message.subject), text(message.headers)), ("a.1".into(), want.into()));
-    bench.pass(60 * SECOND);
-    assert_eq!(bench.state()["messages"], json!(0));
-    bench.publish_with("a.2", &["A: b", "Nats-TTL: 5"], "x");
-    let message = bench.stream.store.message(3).unwrap();
+    harness.advance(60 * SECOND);
+    assert_eq!(harness.state()["messages"], json!(0));
+    harness.publish_with("a.2", &["A: b", "Nats-TTL: 5"], "x");
+    let message = harness.stream.store.message(3).unwrap();
     assert_eq!(text(message.headers), "NATS/1.0\r\nA: b\r\nNats-TTL: 60\r\n\r\n");
 }
 
 #[test]
-fn a_rollup_on_a_subject_with_a_wildcard_takes_all_that_match() {
-    let mut bench = Bench::new(json!({"allow_rollup_hdrs": true}));
+fn wildcard_rollup_purges_matching_subjects() {
+    let mut harness = Harness::new(json!({"allow_rollup_hdrs": true}));
     for subject in ["a.b", "a.c.1", "a.c.2", "a.c.2"] {
-        bench.publish(subject, "x");
+        harness.publish(subject, "x");
     }
-    bench.publish_with("a.c.*", &["Nats-Rollup: sub"], "purged");
-    assert_eq!(bench.stored(), [(1, "x".into()), (5, "purged".into())]);
+    harness.publish_with("a.c.*", &["Nats-Rollup: sub"], "purged");
+    assert_eq!(harness.stored(), [(1, "x".into()), (5, "purged".into())]);
 }
 
 #[test]
-fn rollups_and_purges_take_what_they_name() {
-    let mut bench = Bench::new(json!({"allow_rollup_hdrs": true}));
-    let fill = |bench: &mut Bench| (1..=6).for_each(|n| drop(bench.publish(&format!("a.{}", n % 2), "x")));
-    fill(&mut bench);
-    assert_eq!(bench.publish_with("a.1", &["Nats-Rollup: SUB"], "x"), stored(7));
-    assert_eq!(bench.seqs(), [2, 4, 6, 7]);
+fn rollup_and_purge_remove_selected_messages() {
+    let mut harness = Harness::new(json!({"allow_rollup_hdrs": true}));
+    let fill = |harness: &mut Harness| (1..=6).for_each(|n| drop(harness.publish(&format!("a.{}", n % 2), "x")));
+    fill(&mut harness);
+    assert_eq!(harness.publish_with("a.1", &["Nats-Rollup: SUB"], "x"), stored(7));
+    assert_eq!(harness.seqs(), [2, 4, 6, 7]);
     assert_eq!(
-        bench.publish_with("a.1", &["Nats-Rollup: zz"], "x"),
-        refused(500, 10111, "rollup value invalid: \"zz\"")
+        harness.publish_with("a.1", &["Nats-Rollup: zz"], "x"),
+        error_ack(500, 10111, "rollup value invalid: \"zz\"")
     );
-    bench.publish_with("a.1", &["Nats-Rollup: all"], "x");
-    assert_eq!(bench.seqs(), [8]);
-    fill(&mut bench);
+    harness.publish_with("a.1", &["Nats-Rollup: all"], "x");
+    assert_eq!(harness.seqs(), [8]);
+    fill(&mut harness);
     for (purge, purged, left) in [
         (json!({"filter": "a.0", "keep": 2}), 1, vec![8, 9, 11, 12, 13, 14]),
         (json!({"filter": "a.*", "seq": 10}), 2, vec![11, 12, 13, 14]),
@@ -300,51 +313,54 @@ fn rollups_and_purges_take_what_they_name() {
         (json!({"seq": 13}), 1, vec![13, 14]),
         (json!({"seq": 20}), 2, vec![]),
     ] {
-        assert_eq!(bench.order(json!({"purge": purge})), Ok(json!({"purged": purged})), "{purge}");
-        assert_eq!(bench.seqs(), left);
+        assert_eq!(harness.command(json!({"purge": purge})), Ok(json!({"purged": purged})), "{purge}");
+        assert_eq!(harness.seqs(), left);
     }
-    assert_eq!(bench.publish("a.1", "x"), stored(20));
-    assert_eq!(bench.order(json!({"purge": {}})), Ok(json!({"purged": 1})));
-    let state = bench.state();
+    assert_eq!(harness.publish("a.1", "x"), stored(20));
+    assert_eq!(harness.command(json!({"purge": {}})), Ok(json!({"purged": 1})));
+    let state = harness.state();
     assert_eq!((&state["first_seq"], &state["last_seq"]), (&json!(21), &json!(20)));
-    assert_eq!(bench.order(json!({"purge": {"seq": 1, "keep": 1}})), Err(Refusal { code: 400, err_code: 10_003, description: "bad request".into() }));
+    assert_eq!(
+        harness.command(json!({"purge": {"seq": 1, "keep": 1}})),
+        Err(ApiError { code: 400, err_code: 10_003, description: "bad request".into() })
+    );
 }
 
 #[test]
 fn deleted_messages_leave_gaps() {
-    let mut bench = Bench::new(json!({}));
-    (1..=4).for_each(|_| drop(bench.publish("a.1", "x")));
-    assert_eq!(bench.order(json!({"delete_message": {"seq": 2}})), Ok(json!({"success": true})));
-    let again = bench.order(json!({"delete_message": {"seq": 2, "no_erase": true}}));
-    assert_eq!(again, Err(Refusal { code: 400, err_code: 10_043, description: "sequence 2 not found".into() }));
-    let beyond = bench.order(json!({"delete_message": {"seq": 5}}));
-    assert_eq!(beyond, Err(Refusal { code: 500, err_code: 10_057, description: "stream store EOF".into() }));
-    let state = bench.state();
+    let mut harness = Harness::new(json!({}));
+    (1..=4).for_each(|_| drop(harness.publish("a.1", "x")));
+    assert_eq!(harness.command(json!({"delete_message": {"seq": 2}})), Ok(json!({"success": true})));
+    let again = harness.command(json!({"delete_message": {"seq": 2, "no_erase": true}}));
+    assert_eq!(again, Err(ApiError { code: 400, err_code: 10_043, description: "sequence 2 not found".into() }));
+    let beyond = harness.command(json!({"delete_message": {"seq": 5}}));
+    assert_eq!(beyond, Err(ApiError { code: 500, err_code: 10_057, description: "stream store EOF".into() }));
+    let state = harness.state();
     assert_eq!((&state["num_deleted"], &state["deleted"]), (&json!(1), &json!([2])));
 }
 
 #[test]
 fn subjects_are_transformed_and_messages_republished() {
-    let mut bench = Bench::new(json!({
+    let mut harness = Harness::new(json!({
         "subject_transform": {"src": "a.*", "dest": "b.$1"},
         "republish": {"src": "", "dest": "again.>", "headers_only": true},
     }));
-    bench.publish("a.1", "hello");
-    let sent = bench.sent();
+    harness.publish("a.1", "hello");
+    let sent = harness.sent();
     let origin = "Nats-Stream: S\r\nNats-Subject: b.1\r\nNats-Sequence: 1\r\nNats-Time-Stamp: 1970-01-01T00:00:01Z\r\n";
     let headers = format!("NATS/1.0\r\n{origin}Nats-Last-Sequence: 0\r\nNats-Msg-Size: 5\r\n\r\n");
     assert_eq!(sent[0], ("again.b.1".into(), String::new(), headers, String::new()));
-    assert_eq!(bench.view(json!({"message": {"last_by_subj": "b.*"}}))["message"]["data"], json!("aGVsbG8="));
+    assert_eq!(harness.query(json!({"message": {"last_by_subj": "b.*"}}))["message"]["data"], json!("aGVsbG8="));
 }
 
 #[test]
-fn direct_gets_answer_as_the_reference_says() {
-    let mut bench = Bench::new(json!({"allow_direct": true}));
-    (1..=5).for_each(|n| drop(bench.publish(&format!("a.{}", n % 2), &n.to_string())));
-    bench.out.outgoing.clear();
+fn direct_get_responses() {
+    let mut harness = Harness::new(json!({"allow_direct": true}));
+    (1..=5).for_each(|n| drop(harness.publish(&format!("a.{}", n % 2), &n.to_string())));
+    harness.out.outgoing.clear();
     let mut get = |subject: &str, body: &str| {
-        bench.hear(What::DirectGet, &format!("$JS.API.DIRECT.GET.S{subject}"), "inbox", body.as_bytes());
-        let sent = bench.sent();
+        harness.inject(InboundKind::DirectGet, &format!("$JS.API.DIRECT.GET.S{subject}"), "inbox", body.as_bytes());
+        let sent = harness.sent();
         let status = sent.last().unwrap().2.lines().next().unwrap_or_default().to_string();
         let payloads: Vec<String> = sent.iter().filter(|m| !m.3.is_empty()).map(|m| m.3.clone()).collect();
         (payloads.join(""), status, sent)
@@ -375,19 +391,19 @@ fn direct_gets_answer_as_the_reference_says() {
 }
 
 #[test]
-fn a_restart_goes_on_from_the_checkpoint_and_the_log() {
-    let mut bench = Bench::new(json!({"max_msgs": 50}));
-    bench
-        .order(json!({"create_consumer": {"name": "c", "config": {"ack_policy": "explicit", "ack_wait": SECOND}}}))
+fn restart_recovers_from_checkpoint_and_log() {
+    let mut harness = Harness::new(json!({"max_msgs": 50}));
+    harness
+        .command(json!({"create_consumer": {"name": "c", "config": {"ack_policy": "explicit", "ack_wait": SECOND}}}))
         .unwrap();
     for n in 0..100 {
-        bench.publish_with("a.1", &[&format!("Nats-Msg-Id: {n}")], "x");
+        harness.publish_with("a.1", &[&format!("Nats-Msg-Id: {n}")], "x");
         if n == 60 {
-            bench.stream.checkpoint().unwrap();
+            harness.stream.checkpoint().unwrap();
         }
     }
-    let want = (bench.state(), bench.stream.running_hash(), bench.stream.applied());
-    let Bench { stream, log, now_ns, .. } = bench;
+    let want = (harness.state(), harness.stream.running_hash(), harness.stream.applied());
+    let Harness { stream, log, now_ns, .. } = harness;
     let (mut stream, report) = Stream::open(setup(), config(json!({})), stream.into_blocks()).unwrap();
     assert!(report.applied < log.len() as u64 && report.applied > 60);
     let mut out = Effects::default();
@@ -395,24 +411,23 @@ fn a_restart_goes_on_from_the_checkpoint_and_the_log() {
         stream.apply(at as u64 + 1, entry, &mut out);
     }
     assert!(out.is_empty());
-    let mut bench = Bench { stream, log, now_ns, out, ticket: 0 };
-    assert_eq!((bench.state(), bench.stream.running_hash(), bench.stream.applied()), want);
-    bench.stream.lead(true, now_ns, &mut bench.out);
-    assert_eq!(bench.publish_with("a.1", &["Nats-Msg-Id: 99"], "x"), r#"{"stream":"S","seq":100,"duplicate": true}"#);
-    assert_eq!(bench.view(json!({"consumer": {"name": "c"}}))["num_pending"], json!(50));
+    let mut harness = Harness { stream, log, now_ns, out, request_id: 0 };
+    assert_eq!((harness.state(), harness.stream.running_hash(), harness.stream.applied()), want);
+    harness.stream.set_leader(true, now_ns, &mut harness.out);
+    assert_eq!(harness.publish_with("a.1", &["Nats-Msg-Id: 99"], "x"), r#"{"stream":"S","seq":100,"duplicate": true}"#);
+    assert_eq!(harness.query(json!({"consumer": {"name": "c"}}))["num_pending"], json!(50));
 }
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// Any bytes as an entry are carried out without a panic.
     #[test]
-    fn entries_are_not_trusted(data in prop::collection::vec(any::<u8>(), 0..300), kind in 1..7_u8) {
-        let mut bench = Bench::new(json!({}));
+    fn arbitrary_entries_do_not_panic(data in prop::collection::vec(any::<u8>(), 0..300), kind in 1..7_u8) {
+        let mut harness = Harness::new(json!({}));
         let mut entry = vec![1, 0, 0, 0, 0, 0, 0, 0, 0, kind];
         entry.extend_from_slice(&(data.len() as u32).to_le_bytes());
         entry.extend_from_slice(&data);
-        bench.stream.apply(1, &entry, &mut bench.out);
-        bench.stream.apply(2, &data, &mut bench.out);
+        harness.stream.apply(1, &entry, &mut harness.out);
+        harness.stream.apply(2, &data, &mut harness.out);
     }
 }

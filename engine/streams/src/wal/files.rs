@@ -1,58 +1,58 @@
-//! What the log wants of files. The drive has real ones, simulations have faulty ones.
+//! The WAL's storage interface. The I/O driver implements it with real files, the simulator with fault injection.
 
 use std::fmt;
 
-/// Why a file did not do what it was asked for.
+/// A failed file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FileFault {
-    /// No room: more may come. The log goes on by itself when it does.
+pub enum FileError {
+    /// The disk is full. The WAL resumes automatically when space is freed.
     Full,
-    /// Anything else, in the system's words.
-    Broken(String),
+    /// Any other error, with its message.
+    Other(String),
 }
 
-impl fmt::Display for FileFault {
+impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full => write!(f, "no space left on device"),
-            Self::Broken(text) => write!(f, "{text}"),
+            Self::Other(message) => write!(f, "{message}"),
         }
     }
 }
 
-/// Numbered files of one size, the segments of the log. Numbers rise and are never used twice.
+/// Storage for WAL segments: preallocated files whose numbers increase and are never reused.
 ///
-/// What a segment holds where nothing was written since `create` is open: zeros, or what a removed segment left there. The log
-/// knows its own records from such remains, so a file may be used again without being cleared: that makes syncing cheapest.
-pub trait LogFiles {
-    /// Makes a segment of `bytes`. When this returns, the file is found again after a power failure, and writes within `bytes`
-    /// do not fail for want of space.
-    fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileFault>;
+/// Unwritten parts of a segment may hold zeros or data from a removed segment. The WAL recognizes stale records, so
+/// files can be recycled without clearing them, which makes fsync cheapest.
+pub trait WalFiles {
+    /// Creates a segment of `bytes`. On return the file survives a power failure, and writes within `bytes` cannot run
+    /// out of space.
+    fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError>;
 
-    /// The disk is full: gives up reserved space, so that a segment of `bytes` fits. Returns false if no space is reserved.
+    /// Releases reserved space on a full disk so that a segment of `bytes` fits. Returns false if none is reserved.
     fn release_reserve(&mut self, _bytes: u64) -> bool {
         false
     }
 
-    /// Writes at a place; on disk only after `sync`. After an error nothing is known of the range.
-    fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileFault>;
+    /// Writes at `offset`. The data is durable only after `sync`. After an error the range is undefined.
+    fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError>;
 
-    /// Everything written to the segment is on disk when this returns. After an error the log never relies on the segment's
-    /// unsynced part again, whatever a later sync says.
-    fn sync(&mut self, segment: u64) -> Result<(), FileFault>;
+    /// Makes all writes to the segment durable. After an error the WAL never trusts the unsynced part again, even if a
+    /// later sync succeeds.
+    fn sync(&mut self, segment: u64) -> Result<(), FileError>;
 
-    /// Fills `into` from a place; says how much there was.
-    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileFault>;
+    /// Reads into `buffer` from `offset` and returns the number of bytes read.
+    fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError>;
 
-    /// Nothing more is written to this segment: what lies behind `bytes` may be given back.
+    /// Ends writing to a segment. Space after `bytes` may be released.
     fn close(&mut self, segment: u64, bytes: u64);
 
-    /// The segment is no longer needed. It may come back after a power failure.
+    /// Removes a segment. It may reappear after a power failure.
     fn remove(&mut self, segment: u64);
 
-    /// The log does not understand this segment. It is kept, out of the way, for people to look at.
+    /// Moves an unreadable segment aside for the operator to inspect.
     fn quarantine(&mut self, segment: u64, reason: &str);
 
-    /// The segments that are there, in any order.
-    fn list(&mut self) -> Result<Vec<u64>, FileFault>;
+    /// Lists the existing segments, in any order.
+    fn list(&mut self) -> Result<Vec<u64>, FileError>;
 }

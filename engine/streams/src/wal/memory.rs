@@ -1,22 +1,22 @@
-//! Files in memory, for tests: what they hold can be looked at and spoilt.
+//! In-memory WAL storage that tests can inspect and corrupt.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use super::files::{FileFault, LogFiles};
+use super::files::{FileError, WalFiles};
 
-/// All clones are the same files.
+/// Clones share the same files.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct MemoryFiles {
     pub files: Arc<Mutex<BTreeMap<u64, Vec<u8>>>>,
-    /// Nothing can be written.
+    /// Makes all writes fail with `FileError::Full`.
     pub full: Arc<Mutex<bool>>,
     pub syncs: Arc<Mutex<usize>>,
 }
 
 impl MemoryFiles {
     /// Changes the content of a segment.
-    pub fn spoil(&self, segment: u64, change: impl FnOnce(&mut Vec<u8>)) {
+    pub fn modify(&self, segment: u64, change: impl FnOnce(&mut Vec<u8>)) {
         change(self.files.lock().unwrap().get_mut(&segment).unwrap());
     }
 
@@ -28,38 +28,38 @@ impl MemoryFiles {
         *self.syncs.lock().unwrap()
     }
 
-    fn check(&self) -> Result<(), FileFault> {
+    fn check(&self) -> Result<(), FileError> {
         if *self.full.lock().unwrap() {
-            Err(FileFault::Full)
+            Err(FileError::Full)
         } else {
             Ok(())
         }
     }
 }
 
-impl LogFiles for MemoryFiles {
-    fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileFault> {
+impl WalFiles for MemoryFiles {
+    fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError> {
         self.check()?;
         self.files.lock().unwrap().insert(segment, vec![0; bytes as usize]);
         Ok(())
     }
 
-    fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileFault> {
+    fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
         self.check()?;
-        self.spoil(segment, |content| content[offset as usize..][..bytes.len()].copy_from_slice(bytes));
+        self.modify(segment, |content| content[offset as usize..][..bytes.len()].copy_from_slice(bytes));
         Ok(())
     }
 
-    fn sync(&mut self, _segment: u64) -> Result<(), FileFault> {
+    fn sync(&mut self, _segment: u64) -> Result<(), FileError> {
         *self.syncs.lock().unwrap() += 1;
         self.check()
     }
 
-    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileFault> {
+    fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
         let files = self.files.lock().unwrap();
         let from = files.get(&segment).and_then(|content| content.get(offset as usize..)).unwrap_or_default();
-        let read = from.len().min(into.len());
-        into[..read].copy_from_slice(&from[..read]);
+        let read = from.len().min(buffer.len());
+        buffer[..read].copy_from_slice(&from[..read]);
         Ok(read)
     }
 
@@ -73,7 +73,7 @@ impl LogFiles for MemoryFiles {
         self.remove(segment);
     }
 
-    fn list(&mut self) -> Result<Vec<u64>, FileFault> {
+    fn list(&mut self) -> Result<Vec<u64>, FileError> {
         Ok(self.files.lock().unwrap().keys().copied().collect())
     }
 }

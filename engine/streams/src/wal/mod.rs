@@ -1,16 +1,9 @@
-//! One log for all groups of a node.
+//! The write-ahead log (WAL) shared by all Raft groups of a node.
 //!
-//! ```text
-//! files ── what the log wants of a disk          record ── the seal on what a group writes
-//! segment ── the front of a file: title, marks   log ── writing: gather, sync once, next segment
-//! recovery ── reading after a restart: whole records, the unfinished end, damage
-//! ```
-//!
-//! The log knows nothing of Raft. Records belong to groups and are numbered by them; each segment begins with all that has to
-//! be known of every group, so that older segments may go as soon as no entry in them is wanted.
+//! The WAL is independent of Raft. Each record belongs to a group, which numbers it. Every segment starts with the
+//! state of all groups, so older segments can be deleted as soon as none of their entries is needed.
 
 mod files;
-mod log;
 #[cfg(test)]
 pub(crate) mod memory;
 mod record;
@@ -18,9 +11,10 @@ mod recovery;
 mod segment;
 #[cfg(test)]
 mod tests;
+mod writer;
 
-pub use files::{FileFault, LogFiles};
-pub use log::{Log, Place};
-pub use record::{long, number, put, Record};
-pub use recovery::Seen;
-pub use segment::FRONT;
+pub use files::{FileError, WalFiles};
+pub use record::{encode_record, read_u32, read_u64, Record};
+pub use recovery::RecoveryEvent;
+pub use segment::PREAMBLE_BYTES;
+pub use writer::{LogPosition, Wal};

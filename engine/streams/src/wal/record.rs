@@ -1,46 +1,45 @@
-//! A record: what one group wrote, sealed so that stale, torn, misplaced and changed bytes are seen.
+//! The WAL record format. Checksums detect stale, torn, misplaced and modified data.
 //!
 //! ```text
-//!  0 u32 head     checksum of the segment's identity, the offset, and what follows up to the body
+//!  0 u32 header   checksum of the WAL ID, segment number, offset and the rest of the header
 //!  4 u32 body     checksum of the body
-//!  8 u32 before   `head` of the record before: the chain
-//! 12 u32 length   of the body; filled up with zeros to a multiple of 8
-//! 16 u32 batch    where the writes of this sync began: everything before was on disk when this was written
+//!  8 u32 prev     header checksum of the previous record, forming a chain
+//! 12 u32 length   body length; the body is zero-padded to a multiple of 8
+//! 16 u32 batch    start offset of this sync batch; all earlier data was already durable
 //! 20 u32 group    24 u32 serial   28 u32 kind   32 u64 index   40 u64 term
 //! ```
 
 use crc32c::crc32c_append;
 
-/// Kinds of records are smaller.
+/// Exclusive upper bound of record kinds.
 pub const KIND_END: u32 = 256;
-/// Bytes before the body.
-pub const HEAD: usize = 48;
+pub const HEADER_BYTES: usize = 48;
 
-/// What a group writes. The log knows nothing of what it means.
+/// A record written by a Raft group. Its contents are opaque to the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// Whose.
+    /// Owning Raft group.
     pub group: u32,
-    /// Counts the records of the group.
+    /// Per-group record counter.
     pub serial: u32,
-    /// What kind, from 1 on and below `KIND_END`.
+    /// Record type, in `1..KIND_END`.
     pub kind: u32,
-    /// For the group.
+    /// Raft index.
     pub index: u64,
-    /// For the group.
+    /// Raft term.
     pub term: u64,
-    /// The rest.
+    /// Payload.
     pub body: &'a [u8],
 }
 
-/// The bytes that a record with such a body takes.
-pub fn size(body: usize) -> usize {
-    HEAD + body.next_multiple_of(8)
+/// Returns the size of a record with a body of this length.
+pub fn encoded_size(body: usize) -> usize {
+    HEADER_BYTES + body.next_multiple_of(8)
 }
 
-/// Appends a record whose seal is still open.
-pub fn put(record: &Record<'_>, to: &mut Vec<u8>) {
-    to.reserve(size(record.body.len()));
+/// Appends a record. Its header checksum and chain are filled in when it is written.
+pub fn encode_record(record: &Record<'_>, to: &mut Vec<u8>) {
+    to.reserve(encoded_size(record.body.len()));
     to.extend_from_slice(&[0; 4]);
     to.extend_from_slice(&crc32c_append(0, record.body).to_le_bytes());
     to.extend_from_slice(&[0; 4]);
@@ -55,82 +54,83 @@ pub fn put(record: &Record<'_>, to: &mut Vec<u8>) {
     to.resize(to.len().next_multiple_of(8), 0);
 }
 
-/// A record as it was found.
+/// A decoded record with valid checksums.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sealed<'a> {
+pub struct VerifiedRecord<'a> {
     pub record: Record<'a>,
-    /// Its own link of the chain, and the one it follows.
-    pub link: u32,
-    pub before: u32,
+    /// Header checksum, which the next record stores as `prev_checksum`.
+    pub checksum: u32,
+    pub prev_checksum: u32,
     pub batch: u32,
-    /// Bytes to the next record.
+    /// Encoded size, including padding.
     pub size: usize,
 }
 
-/// The identity of a segment, which goes into each checksum: records of another log or segment are no records here.
+/// Seeds checksums with the WAL ID and segment number, so records from another WAL or segment fail verification.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seal(u32);
+pub struct ChecksumSeed(u32);
 
-impl Seal {
-    /// Of a segment of a log.
-    pub fn new(log: u64, segment: u64) -> Self {
-        Self(crc32c_append(crc32c_append(0x6e66, &log.to_le_bytes()), &segment.to_le_bytes()))
+impl ChecksumSeed {
+    pub fn new(wal_id: u64, segment: u64) -> Self {
+        Self(crc32c_append(crc32c_append(0x6e66, &wal_id.to_le_bytes()), &segment.to_le_bytes()))
     }
 
-    /// A checksum that holds for this place only.
-    pub fn sum(self, offset: u32, bytes: &[u8]) -> u32 {
+    /// Computes a checksum that is valid only at `offset` in this segment.
+    pub fn checksum(self, offset: u32, bytes: &[u8]) -> u32 {
         crc32c_append(crc32c_append(self.0, &offset.to_le_bytes()), bytes)
     }
 
-    /// Seals the records in `bytes`, which are to be written at `offset`. Gives the end of the chain.
-    pub fn close(self, bytes: &mut [u8], offset: u32, batch: u32, mut chain: u32) -> u32 {
+    /// Fills in the checksums of the records in `bytes`, to be written at `offset`. Returns the last checksum of the
+    /// chain.
+    pub fn write_checksums(self, bytes: &mut [u8], offset: u32, batch: u32, mut chain: u32) -> u32 {
         let mut at = 0;
-        while at + HEAD <= bytes.len() {
-            let length = number(bytes, at + 12) as usize;
+        while at + HEADER_BYTES <= bytes.len() {
+            let length = read_u32(bytes, at + 12) as usize;
             bytes[at + 8..at + 12].copy_from_slice(&chain.to_le_bytes());
             bytes[at + 16..at + 20].copy_from_slice(&batch.to_le_bytes());
-            chain = self.sum(offset + at as u32, &bytes[at + 4..at + HEAD]);
+            chain = self.checksum(offset + at as u32, &bytes[at + 4..at + HEADER_BYTES]);
             bytes[at..at + 4].copy_from_slice(&chain.to_le_bytes());
-            at += size(length);
+            at += encoded_size(length);
         }
         chain
     }
 
-    /// The bytes of the record whose head `bytes` starts with, if it is one of this place.
-    pub fn head(self, bytes: &[u8], offset: u32) -> Option<usize> {
-        let head = bytes.get(..HEAD)?;
-        (number(head, 0) == self.sum(offset, &head[4..])).then(|| size(number(head, 12) as usize))
+    /// Returns the record's encoded size if `bytes` starts with a header that is valid at `offset`.
+    pub fn verify_header(self, bytes: &[u8], offset: u32) -> Option<usize> {
+        let header = bytes.get(..HEADER_BYTES)?;
+        (read_u32(header, 0) == self.checksum(offset, &header[4..]))
+            .then(|| encoded_size(read_u32(header, 12) as usize))
     }
 
-    /// The record that `bytes` start with, if it is whole and belongs to this place.
-    pub fn open(self, bytes: &[u8], offset: u32) -> Option<Sealed<'_>> {
-        let size = self.head(bytes, offset)?;
-        let length = number(bytes, 12) as usize;
-        let body = bytes.get(HEAD..HEAD + length)?;
-        if crc32c_append(0, body) != number(bytes, 4) || bytes.len() < size {
+    /// Decodes the record at the start of `bytes` if it is intact and valid at `offset`.
+    pub fn verify(self, bytes: &[u8], offset: u32) -> Option<VerifiedRecord<'_>> {
+        let size = self.verify_header(bytes, offset)?;
+        let length = read_u32(bytes, 12) as usize;
+        let body = bytes.get(HEADER_BYTES..HEADER_BYTES + length)?;
+        if crc32c_append(0, body) != read_u32(bytes, 4) || bytes.len() < size {
             return None;
         }
         let record = Record {
-            group: number(bytes, 20),
-            serial: number(bytes, 24),
-            kind: number(bytes, 28),
-            index: long(bytes, 32),
-            term: long(bytes, 40),
+            group: read_u32(bytes, 20),
+            serial: read_u32(bytes, 24),
+            kind: read_u32(bytes, 28),
+            index: read_u64(bytes, 32),
+            term: read_u64(bytes, 40),
             body,
         };
-        let (link, before, batch) = (number(bytes, 0), number(bytes, 8), number(bytes, 16));
-        Some(Sealed { record, link, before, batch, size })
+        let (checksum, prev_checksum, batch) = (read_u32(bytes, 0), read_u32(bytes, 8), read_u32(bytes, 16));
+        Some(VerifiedRecord { record, checksum, prev_checksum, batch, size })
     }
 }
 
-/// The `u32` at a place; 0 past the end.
-pub fn number(bytes: &[u8], at: usize) -> u32 {
-    bytes.get(at..at + 4).and_then(|four| four.try_into().ok()).map_or(0, u32::from_le_bytes)
+/// Reads a little-endian `u32`, or 0 if out of bounds.
+pub fn read_u32(bytes: &[u8], at: usize) -> u32 {
+    bytes.get(at..at + 4).and_then(|slice| slice.try_into().ok()).map_or(0, u32::from_le_bytes)
 }
 
-/// The `u64` at a place; 0 past the end.
-pub fn long(bytes: &[u8], at: usize) -> u64 {
-    bytes.get(at..at + 8).and_then(|eight| eight.try_into().ok()).map_or(0, u64::from_le_bytes)
+/// Reads a little-endian `u64`, or 0 if out of bounds.
+pub fn read_u64(bytes: &[u8], at: usize) -> u64 {
+    bytes.get(at..at + 8).and_then(|slice| slice.try_into().ok()).map_or(0, u64::from_le_bytes)
 }
 
 #[cfg(test)]
@@ -142,30 +142,36 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_read_at_its_own_place_only() {
+    fn record_is_valid_only_at_its_position() {
         let mut bytes = Vec::new();
-        put(&record(b"one"), &mut bytes);
-        put(&record(b"another"), &mut bytes);
-        let seal = Seal::new(1, 2);
-        let chain = seal.close(&mut bytes, 4096, 4096, 99);
-        let one = seal.open(&bytes, 4096).unwrap();
-        assert_eq!((one.record, one.before, one.batch), (record(b"one"), 99, 4096));
-        let another = seal.open(&bytes[one.size..], 4096 + one.size as u32).unwrap();
-        assert_eq!((another.record, another.before, another.link), (record(b"another"), one.link, chain));
-        assert!(seal.open(&bytes, 4104).is_none());
-        assert!(Seal::new(1, 3).open(&bytes, 4096).is_none() && Seal::new(2, 2).open(&bytes, 4096).is_none());
+        encode_record(&record(b"one"), &mut bytes);
+        encode_record(&record(b"another"), &mut bytes);
+        let seed = ChecksumSeed::new(1, 2);
+        let chain = seed.write_checksums(&mut bytes, 4096, 4096, 99);
+        let one = seed.verify(&bytes, 4096).unwrap();
+        assert_eq!((one.record, one.prev_checksum, one.batch), (record(b"one"), 99, 4096));
+        let another = seed.verify(&bytes[one.size..], 4096 + one.size as u32).unwrap();
+        assert_eq!(
+            (another.record, another.prev_checksum, another.checksum),
+            (record(b"another"), one.checksum, chain)
+        );
+        assert!(seed.verify(&bytes, 4104).is_none());
+        assert!(
+            ChecksumSeed::new(1, 3).verify(&bytes, 4096).is_none()
+                && ChecksumSeed::new(2, 2).verify(&bytes, 4096).is_none()
+        );
     }
 
     #[test]
-    fn every_changed_bit_is_seen() {
+    fn every_bit_flip_is_detected() {
         let mut bytes = Vec::new();
-        put(&record(b"12345678"), &mut bytes);
-        let seal = Seal::new(1, 2);
-        seal.close(&mut bytes, 0, 0, 0);
+        encode_record(&record(b"12345678"), &mut bytes);
+        let seed = ChecksumSeed::new(1, 2);
+        seed.write_checksums(&mut bytes, 0, 0, 0);
         for bit in 0..bytes.len() * 8 {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert!(seal.open(&changed, 0).is_none(), "bit {bit}");
+            assert!(seed.verify(&changed, 0).is_none(), "bit {bit}");
         }
     }
 }

@@ -1,189 +1,191 @@
-//! Reads the log after a restart: what is whole, where its unfinished end is, what is damaged.
+//! WAL recovery: replays records at startup and distinguishes torn writes from corruption.
 //!
-//! A record that cannot be read is the unfinished end of the last writes, or damage. It is damage when anything shows that
-//! these bytes were on disk once: a later segment, a mark, or a later record whose own writes began behind it.
+//! An unreadable record is corrupt if there is evidence that it was once durable: a later segment, a sync marker, or a
+//! record from a later sync batch. Otherwise it is a torn write.
 
-use super::files::{FileFault, LogFiles};
-use super::log::{End, Log, Place};
-use super::record::{number, Record, Seal, HEAD, KIND_END};
-use super::segment::{marked, Title, FRONT};
+use super::files::{FileError, WalFiles};
+use super::record::{read_u32, ChecksumSeed, Record, HEADER_BYTES, KIND_END};
+use super::segment::{read_sync_marker, SegmentHeader, PREAMBLE_BYTES};
+use super::writer::{LogPosition, RecoveredTail, Wal};
 
-/// How far behind a record that cannot be read others are looked for: further than one write reaches.
+/// How far past an unreadable record to search for valid ones. Larger than any single write.
 const SEARCH_BYTES: usize = 24 << 20;
-/// What is left of a random number for the leap in the numbers of segments.
-const LEAP_SHIFT: u32 = 44;
-/// Segments are read in pieces of this size.
-const PIECE_BYTES: usize = 1 << 20;
+/// Reduces a random number to the gap left in segment numbers at startup.
+const SEGMENT_SKIP_SHIFT: u32 = 44;
+/// Read size during recovery.
+const READ_BYTES: usize = 1 << 20;
 
-/// What is found, in the order in which it was written.
+/// A finding of WAL recovery, reported in write order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen<'a> {
-    /// A whole record, and its place.
-    Record(Record<'a>, Place),
-    /// Bytes that were on disk once and cannot be read. No record was there if they end at `FRONT`.
-    Damage {
-        /// In this segment.
+pub enum RecoveryEvent<'a> {
+    /// An intact record and its position.
+    Record(Record<'a>, LogPosition),
+    /// Previously durable bytes are unreadable. No record is affected if the range ends at `PREAMBLE_BYTES`.
+    Corrupt {
+        /// Segment number.
         segment: u64,
-        /// The first of them.
+        /// Start offset.
         from: u32,
-        /// The first one behind them.
+        /// End offset, exclusive.
         to: u32,
     },
     /// A segment was moved to quarantine.
     Quarantined {
-        /// Which.
+        /// Segment number.
         segment: u64,
     },
-    /// The unfinished end of the last writes: nobody relied on them.
-    Cut {
-        /// In this segment.
+    /// A torn, unacknowledged write at the end of a segment.
+    TornWrite {
+        /// Segment number.
         segment: u64,
-        /// Where it begins.
+        /// Start offset.
         from: u32,
     },
 }
 
-/// One segment, read as far as it is looked at.
-struct Pages<'f, F> {
+/// Reads a segment lazily.
+struct SegmentReader<'f, F> {
     files: &'f mut F,
     segment: u64,
     bytes: Vec<u8>,
-    ended: bool,
+    eof: bool,
 }
 
-impl<F: LogFiles> Pages<'_, F> {
-    /// Everything from `from` on, at least up to `to` if the file is that long.
-    fn upto(&mut self, from: usize, to: usize) -> Result<&[u8], FileFault> {
-        while self.bytes.len() < to && !self.ended {
-            let had = self.bytes.len();
-            let mut piece = vec![0; (to - had).next_multiple_of(PIECE_BYTES)];
-            let read = self.files.read(self.segment, had as u64, &mut piece)?;
-            self.bytes.extend_from_slice(&piece[..read]);
-            self.ended = read < piece.len();
+impl<F: WalFiles> SegmentReader<'_, F> {
+    /// Returns the bytes from `from`, loaded at least up to `to` or the end of the file.
+    fn read_range(&mut self, from: usize, to: usize) -> Result<&[u8], FileError> {
+        while self.bytes.len() < to && !self.eof {
+            let loaded = self.bytes.len();
+            let mut chunk = vec![0; (to - loaded).next_multiple_of(READ_BYTES)];
+            let read = self.files.read(self.segment, loaded as u64, &mut chunk)?;
+            self.bytes.extend_from_slice(&chunk[..read]);
+            self.eof = read < chunk.len();
         }
         Ok(self.bytes.get(from..).unwrap_or_default())
     }
 }
 
-/// What is known about the end of a segment's records before reading them.
+/// Evidence of where a segment's records end.
 #[derive(Clone, Copy)]
-struct Known {
-    /// Later segments say that the records end here.
+struct SegmentBounds {
+    /// End offset recorded in the next segment's header.
     end: Option<u32>,
-    /// At least up to here they were on disk.
+    /// Durable offset recorded by the sync markers.
     marked: u32,
-    /// The process ended in peace then.
+    /// The WAL was closed cleanly at `marked`.
     finished: bool,
 }
 
-impl<F: LogFiles> Log<F> {
-    /// Reads what is there, tells all of it, and goes on in a new segment. `fresh` is a random number, and the identity of a new
-    /// log if there is none yet.
+impl<F: WalFiles> Wal<F> {
+    /// Replays the existing segments through `on_event` and continues in a new segment. `random` becomes the WAL's ID
+    /// if there is no WAL yet.
     pub fn open(
         mut files: F,
         segment_bytes: u64,
-        fresh: u64,
-        mut see: impl FnMut(Seen<'_>),
-    ) -> Result<Self, FileFault> {
+        random: u64,
+        mut on_event: impl FnMut(RecoveryEvent<'_>),
+    ) -> Result<Self, FileError> {
         let mut numbers = files.list()?;
         numbers.sort_unstable();
-        // A segment that came to nothing leaves no number behind, but perhaps its content in a file that is used again: a leap
-        // keeps this run from giving another one the same number.
-        let highest = numbers.last().copied().unwrap_or(0) + (fresh >> LEAP_SHIFT);
+        // An abandoned segment's number is forgotten, but its data may survive in a recycled file. Skip a random
+        // distance so that this run does not reuse the number.
+        let highest = numbers.last().copied().unwrap_or(0) + (random >> SEGMENT_SKIP_SHIFT);
         let mut found = Vec::new();
         for number in numbers {
-            let mut front = vec![0; FRONT];
-            let read = files.read(number, 0, &mut front)?;
-            front.truncate(read);
-            Title::check_version(&front).map_err(|why| FileFault::Broken(format!("WAL segment {number} {why}")))?;
-            found.push((number, Title::read(&front, number), front));
+            let mut preamble = vec![0; PREAMBLE_BYTES];
+            let read = files.read(number, 0, &mut preamble)?;
+            preamble.truncate(read);
+            SegmentHeader::check_version(&preamble)
+                .map_err(|reason| FileError::Other(format!("WAL segment {number} {reason}")))?;
+            found.push((number, SegmentHeader::decode(&preamble, number), preamble));
         }
-        let Some(id) = found.iter().rev().find_map(|(_, title, _)| title.as_ref().map(|title| title.log)) else {
-            for (number, _, front) in found {
-                if front.iter().all(|&byte| byte == 0) {
+        let Some(id) = found.iter().rev().find_map(|(_, header, _)| header.as_ref().map(|header| header.wal_id)) else {
+            for (number, _, preamble) in found {
+                if preamble.iter().all(|&byte| byte == 0) {
                     files.remove(number);
                 } else {
-                    files.quarantine(number, "its first bytes cannot be read");
-                    see(Seen::Quarantined { segment: number });
+                    files.quarantine(number, "the segment header is unreadable");
+                    on_event(RecoveryEvent::Quarantined { segment: number });
                 }
             }
-            return Ok(Self::after(
+            return Ok(Self::resume(
                 files,
-                fresh,
+                random,
                 segment_bytes,
                 &[],
-                End { segments_highest: highest, ..End::default() },
+                RecoveredTail { highest_segment: highest, ..RecoveredTail::default() },
             ));
         };
         let mut segments = Vec::new();
-        let mut end = End { segments_highest: highest, ..End::default() };
+        let mut end = RecoveredTail { highest_segment: highest, ..RecoveredTail::default() };
         for at in 0..found.len() {
-            let (number, title, front) = &found[at];
-            if title.is_some_and(|title| title.log != id) {
-                files.quarantine(*number, "it belongs to another log");
-                see(Seen::Quarantined { segment: *number });
+            let (number, header, preamble) = &found[at];
+            if header.is_some_and(|header| header.wal_id != id) {
+                files.quarantine(*number, "the segment belongs to a different WAL");
+                on_event(RecoveryEvent::Quarantined { segment: *number });
                 continue;
             }
-            let next = found[at + 1..].iter().find_map(|(_, title, _)| title.filter(|title| title.before == *number));
-            let (marked, finished) = marked(Seal::new(id, *number), front);
-            let known = Known { end: next.map(|title| title.before_end), marked, finished };
-            let mut pages = Pages { files: &mut files, segment: *number, bytes: Vec::new(), ended: false };
-            let (read_end, chain, records) = read_segment(&mut pages, id, known, &mut see)?;
-            if title.is_none() && records == 0 && known.end.is_none() && known.marked == FRONT as u32 {
-                // Made ahead, or left by a crash before its first record.
+            let next = found[at + 1..]
+                .iter()
+                .find_map(|(_, header, _)| header.filter(|header| header.prev_segment == *number));
+            let (marked, finished) = read_sync_marker(ChecksumSeed::new(id, *number), preamble);
+            let bounds = SegmentBounds { end: next.map(|header| header.prev_end), marked, finished };
+            let mut reader = SegmentReader { files: &mut files, segment: *number, bytes: Vec::new(), eof: false };
+            let (read_end, chain, records) = read_segment(&mut reader, id, bounds, &mut on_event)?;
+            if header.is_none() && records == 0 && bounds.end.is_none() && bounds.marked == PREAMBLE_BYTES as u32 {
+                // Preallocated, or left by a crash before its first record.
                 files.remove(*number);
                 continue;
             }
-            if title.is_none() {
-                see(Seen::Damage { segment: *number, from: 0, to: FRONT as u32 });
+            if header.is_none() {
+                on_event(RecoveryEvent::Corrupt { segment: *number, from: 0, to: PREAMBLE_BYTES as u32 });
             }
             segments.push(*number);
             (end.end, end.chain) = (read_end, chain);
         }
         if let Some(last) = segments.last() {
-            // A process that was killed may have written what no sync followed: it is there now, and would not be after a power
-            // failure. From here on others rely on it.
+            // A killed process may have left unsynced writes in the page cache. Sync them before peers rely on them.
             files.sync(*last)?;
         }
-        Ok(Self::after(files, id, segment_bytes, &segments, end))
+        Ok(Self::resume(files, id, segment_bytes, &segments, end))
     }
 }
 
-/// Tells everything in a segment. Gives where its records end, the last link of their chain, and their number.
-fn read_segment<F: LogFiles>(
-    pages: &mut Pages<'_, F>,
+/// Replays one segment. Returns the end offset, the last checksum of the chain and the record count.
+fn read_segment<F: WalFiles>(
+    reader: &mut SegmentReader<'_, F>,
     id: u64,
-    known: Known,
-    see: &mut impl FnMut(Seen<'_>),
-) -> Result<(u32, u32, usize), FileFault> {
-    let segment = pages.segment;
-    let seal = Seal::new(id, segment);
-    let (mut at, mut chain, mut records) = (FRONT, None, 0);
+    bounds: SegmentBounds,
+    on_event: &mut impl FnMut(RecoveryEvent<'_>),
+) -> Result<(u32, u32, usize), FileError> {
+    let segment = reader.segment;
+    let seed = ChecksumSeed::new(id, segment);
+    let (mut at, mut chain, mut records) = (PREAMBLE_BYTES, None, 0);
     loop {
-        if known.end.is_some_and(|end| at >= end as usize) || known.finished && at == known.marked as usize {
+        if bounds.end.is_some_and(|end| at >= end as usize) || bounds.finished && at == bounds.marked as usize {
             return Ok((at as u32, chain.unwrap_or(0), records));
         }
-        let wanted = seal.head(pages.upto(at, at + HEAD)?, at as u32).unwrap_or(0);
-        if let Some(found) = seal.open(pages.upto(at, at + wanted)?, at as u32) {
-            if chain.is_some_and(|chain| chain != found.before) {
-                // Records are missing between the two, though no byte is.
-                see(Seen::Damage { segment, from: at as u32, to: at as u32 });
+        let record_size = seed.verify_header(reader.read_range(at, at + HEADER_BYTES)?, at as u32).unwrap_or(0);
+        if let Some(found) = seed.verify(reader.read_range(at, at + record_size)?, at as u32) {
+            if chain.is_some_and(|chain| chain != found.prev_checksum) {
+                // The checksum chain is broken: records are missing although the bytes are contiguous.
+                on_event(RecoveryEvent::Corrupt { segment, from: at as u32, to: at as u32 });
             }
-            see(Seen::Record(found.record, Place { segment, offset: at as u32 }));
-            chain = Some(found.link);
+            on_event(RecoveryEvent::Record(found.record, LogPosition { segment, offset: at as u32 }));
+            chain = Some(found.checksum);
             records += 1;
             at += found.size;
             continue;
         }
-        let (next, was_on_disk) = search(pages, seal, at, known)?;
-        if !was_on_disk {
-            if pages.upto(at, at + 1)?.first().is_some_and(|_| next.is_some()) || wanted > 0 {
-                see(Seen::Cut { segment, from: at as u32 });
+        let (next, was_durable) = find_next_record(reader, seed, at, bounds)?;
+        if !was_durable {
+            if reader.read_range(at, at + 1)?.first().is_some_and(|_| next.is_some()) || record_size > 0 {
+                on_event(RecoveryEvent::TornWrite { segment, from: at as u32 });
             }
             return Ok((at as u32, chain.unwrap_or(0), records));
         }
-        let to = next.unwrap_or(known.end.unwrap_or(known.marked).max(at as u32) as usize);
-        see(Seen::Damage { segment, from: at as u32, to: to as u32 });
+        let to = next.unwrap_or(bounds.end.unwrap_or(bounds.marked).max(at as u32) as usize);
+        on_event(RecoveryEvent::Corrupt { segment, from: at as u32, to: to as u32 });
         if next.is_none() {
             return Ok((to as u32, chain.unwrap_or(0), records));
         }
@@ -191,26 +193,26 @@ fn read_segment<F: LogFiles>(
     }
 }
 
-/// The next whole record behind one that is not, and whether the bytes in between were on disk once.
-fn search<F: LogFiles>(
-    pages: &mut Pages<'_, F>,
-    seal: Seal,
+/// Finds the next intact record after an unreadable one, and whether the bytes in between were once durable.
+fn find_next_record<F: WalFiles>(
+    reader: &mut SegmentReader<'_, F>,
+    seed: ChecksumSeed,
     from: usize,
-    known: Known,
-) -> Result<(Option<usize>, bool), FileFault> {
-    let mut was_on_disk = known.end.is_some() || known.marked as usize > from;
-    let limit = known.end.map_or(from + SEARCH_BYTES, |end| end as usize);
-    pages.upto(from, limit)?;
-    let bytes = &pages.bytes[..pages.bytes.len().min(limit)];
+    bounds: SegmentBounds,
+) -> Result<(Option<usize>, bool), FileError> {
+    let mut was_durable = bounds.end.is_some() || bounds.marked as usize > from;
+    let limit = bounds.end.map_or(from + SEARCH_BYTES, |end| end as usize);
+    reader.read_range(from, limit)?;
+    let bytes = &reader.bytes[..reader.bytes.len().min(limit)];
     let (mut next, mut at) = (None, from);
-    while at + HEAD <= bytes.len() {
-        let here = &bytes[at..];
-        // Most of what was never written is zeros, or not even like a record.
-        if here[..4] != [0; 4] && (1..KIND_END).contains(&number(here, 28)) {
-            if let Some(found) = seal.open(here, at as u32) {
+    while at + HEADER_BYTES <= bytes.len() {
+        let candidate = &bytes[at..];
+        // Cheap pre-check: unwritten space is mostly zeros or has an invalid kind.
+        if candidate[..4] != [0; 4] && (1..KIND_END).contains(&read_u32(candidate, 28)) {
+            if let Some(found) = seed.verify(candidate, at as u32) {
                 next = next.or(Some(at));
-                was_on_disk |= found.batch as usize > from;
-                if was_on_disk {
+                was_durable |= found.batch as usize > from;
+                if was_durable {
                     break;
                 }
                 at += found.size;
@@ -219,5 +221,5 @@ fn search<F: LogFiles>(
         }
         at += 8;
     }
-    Ok((next, was_on_disk))
+    Ok((next, was_durable))
 }

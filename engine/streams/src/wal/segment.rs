@@ -1,82 +1,84 @@
-//! The front of a segment: who it is, and how far it is known to be on disk.
+//! The segment preamble: a header and two sync markers that record how much of the segment is durable.
 //!
-//! The marks lie in chunks of their own, away from the end of the log: a disk that gives back old content of the last chunk
-//! cannot make the log look shorter than a mark says. Two are written in turn, so that one is always whole.
+//! Each marker has its own sector, away from the end of the log, so a disk that returns a stale last sector cannot
+//! silently shorten the WAL. The markers are written alternately, so one is always intact.
 
-use super::record::{long, number, Seal};
+use super::record::{read_u32, read_u64, ChecksumSeed};
 
-/// Disks write and lose such pieces as a whole.
-pub const CHUNK: usize = 4096;
-/// Where records begin.
-pub const FRONT: usize = 3 * CHUNK;
+/// The unit that a disk writes or loses atomically.
+pub const SECTOR_BYTES: usize = 4096;
+/// Offset of the first record in a segment.
+pub const PREAMBLE_BYTES: usize = 3 * SECTOR_BYTES;
 
 const MAGIC: &[u8; 8] = crate::formats::WAL.bytes;
 
-/// What a segment says of itself and of the one before.
+/// Identifies a segment and links it to the previous one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Title {
-    /// The log: drawn when it was made.
-    pub log: u64,
+pub struct SegmentHeader {
+    /// Random ID chosen when the WAL was created.
+    pub wal_id: u64,
     /// The segment's number.
     pub segment: u64,
-    /// The one before, where its records end, and the last link of their chain. 0: there was none.
-    pub before: u64,
-    pub before_end: u32,
+    /// The previous segment, or 0 if none. `prev_end` and `chain` are its end offset and last checksum.
+    pub prev_segment: u64,
+    pub prev_end: u32,
     pub chain: u32,
 }
 
-impl Title {
-    /// The first chunk.
-    pub fn bytes(&self) -> Vec<u8> {
+impl SegmentHeader {
+    pub fn encode(&self) -> Vec<u8> {
         let mut bytes = MAGIC.to_vec();
-        bytes.extend_from_slice(&self.log.to_le_bytes());
+        bytes.extend_from_slice(&self.wal_id.to_le_bytes());
         bytes.extend_from_slice(&self.segment.to_le_bytes());
-        bytes.extend_from_slice(&self.before.to_le_bytes());
-        bytes.extend_from_slice(&self.before_end.to_le_bytes());
+        bytes.extend_from_slice(&self.prev_segment.to_le_bytes());
+        bytes.extend_from_slice(&self.prev_end.to_le_bytes());
         bytes.extend_from_slice(&self.chain.to_le_bytes());
-        let sum = Seal::new(self.log, self.segment).sum(0, &bytes);
-        bytes.extend_from_slice(&sum.to_le_bytes());
+        let checksum = ChecksumSeed::new(self.wal_id, self.segment).checksum(0, &bytes);
+        bytes.extend_from_slice(&checksum.to_le_bytes());
         bytes
     }
 
-    /// Refuses the front of a segment that has another format version.
-    pub fn check_version(front: &[u8]) -> Result<(), String> {
-        let seal = Seal::new(long(front, 8), long(front, 16));
-        crate::formats::WAL
-            .check(front, || front.get(..40).is_some_and(|title| seal.sum(0, title) == number(front, 40)))
+    /// Rejects a segment with a different format version.
+    pub fn check_version(preamble: &[u8]) -> Result<(), String> {
+        let seed = ChecksumSeed::new(read_u64(preamble, 8), read_u64(preamble, 16));
+        crate::formats::WAL.check(preamble, || {
+            preamble.get(..40).is_some_and(|header| seed.checksum(0, header) == read_u32(preamble, 40))
+        })
     }
 
-    /// Reads the front of segment `number`.
-    pub fn read(front: &[u8], segment: u64) -> Option<Self> {
-        let title = Self {
-            log: long(front, 8),
-            segment: long(front, 16),
-            before: long(front, 24),
-            before_end: number(front, 32),
-            chain: number(front, 36),
+    /// Decodes the header if it is intact and belongs to `segment`.
+    pub fn decode(preamble: &[u8], segment: u64) -> Option<Self> {
+        let header = Self {
+            wal_id: read_u64(preamble, 8),
+            segment: read_u64(preamble, 16),
+            prev_segment: read_u64(preamble, 24),
+            prev_end: read_u32(preamble, 32),
+            chain: read_u32(preamble, 36),
         };
-        let sum = Seal::new(title.log, title.segment).sum(0, front.get(..40)?);
-        (front.starts_with(MAGIC) && title.segment == segment && sum == number(front, 40)).then_some(title)
+        let checksum = ChecksumSeed::new(header.wal_id, header.segment).checksum(0, preamble.get(..40)?);
+        (preamble.starts_with(MAGIC) && header.segment == segment && checksum == read_u32(preamble, 40))
+            .then_some(header)
     }
 }
 
-/// The bytes of mark `count`, which says that everything before `end` is on disk, and where they go. With `finished` nothing more
-/// was written.
-pub fn mark(seal: Seal, count: u32, end: u32, finished: bool) -> (u64, Vec<u8>) {
-    let at = CHUNK * (1 + count as usize % 2);
+/// Returns the offset and bytes of the nth sync marker, which states that data before `end` is durable. `finished`
+/// records a clean close.
+pub fn encode_sync_marker(seed: ChecksumSeed, count: u32, end: u32, finished: bool) -> (u64, Vec<u8>) {
+    let at = SECTOR_BYTES * (1 + count as usize % 2);
     let mut bytes = [u32::from(finished).to_le_bytes(), end.to_le_bytes()].concat();
-    let sum = seal.sum(at as u32, &bytes);
-    bytes.extend_from_slice(&sum.to_le_bytes());
+    let checksum = seed.checksum(at as u32, &bytes);
+    bytes.extend_from_slice(&checksum.to_le_bytes());
     (at as u64, bytes)
 }
 
-/// Up to where the front says that records were on disk, and whether that was all.
-pub fn marked(seal: Seal, front: &[u8]) -> (u32, bool) {
+/// Returns the durable offset from the newest valid marker, and whether the WAL was closed cleanly.
+pub fn read_sync_marker(seed: ChecksumSeed, preamble: &[u8]) -> (u32, bool) {
     let read = |at: usize| {
-        let bytes = front.get(at..at + 12)?;
-        (seal.sum(at as u32, &bytes[..8]) == number(bytes, 8)).then(|| (number(bytes, 4), number(bytes, 0) == 1))
+        let bytes = preamble.get(at..at + 12)?;
+        (seed.checksum(at as u32, &bytes[..8]) == read_u32(bytes, 8))
+            .then(|| (read_u32(bytes, 4), read_u32(bytes, 0) == 1))
     };
-    read(CHUNK).max(read(2 * CHUNK)).unwrap_or((FRONT as u32, false))
+    read(SECTOR_BYTES).max(read(2 * SECTOR_BYTES)).unwrap_or((PREAMBLE_BYTES as u32, false))
 }
 
 #[cfg(test)]
@@ -84,25 +86,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_title_is_valid_for_its_own_segment() {
-        let title = Title { log: 5, segment: 6, before: 4, before_end: 20_000, chain: 77 };
-        let bytes = title.bytes();
-        assert_eq!(Title::read(&bytes, 6), Some(title));
-        assert_eq!(Title::read(&bytes, 7), None);
-        assert_eq!(Title::read(&bytes[..30], 6), None);
+    fn header_is_valid_only_for_its_segment() {
+        let header = SegmentHeader { wal_id: 5, segment: 6, prev_segment: 4, prev_end: 20_000, chain: 77 };
+        let bytes = header.encode();
+        assert_eq!(SegmentHeader::decode(&bytes, 6), Some(header));
+        assert_eq!(SegmentHeader::decode(&bytes, 7), None);
+        assert_eq!(SegmentHeader::decode(&bytes[..30], 6), None);
     }
 
     #[test]
-    fn the_later_mark_counts() {
-        let seal = Seal::new(1, 1);
-        let mut front = vec![0; FRONT];
-        assert_eq!(marked(seal, &front), (FRONT as u32, false));
+    fn newest_valid_marker_wins() {
+        let seed = ChecksumSeed::new(1, 1);
+        let mut preamble = vec![0; PREAMBLE_BYTES];
+        assert_eq!(read_sync_marker(seed, &preamble), (PREAMBLE_BYTES as u32, false));
         for (count, end) in [(0, 13_000), (1, 14_000), (2, 15_000)] {
-            let (at, bytes) = mark(seal, count, end, count == 2);
-            front[at as usize..at as usize + bytes.len()].copy_from_slice(&bytes);
-            assert_eq!(marked(seal, &front), (end, count == 2));
+            let (at, bytes) = encode_sync_marker(seed, count, end, count == 2);
+            preamble[at as usize..at as usize + bytes.len()].copy_from_slice(&bytes);
+            assert_eq!(read_sync_marker(seed, &preamble), (end, count == 2));
         }
-        front[CHUNK] ^= 1;
-        assert_eq!(marked(seal, &front), (14_000, false));
+        preamble[SECTOR_BYTES] ^= 1;
+        assert_eq!(read_sync_marker(seed, &preamble), (14_000, false));
     }
 }

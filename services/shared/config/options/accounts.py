@@ -1,4 +1,4 @@
-"""The accounts: what each may take, has and exchanges, and what its JWT adds to that."""
+"""Account options: limits, users, imports, exports and JWT claims."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from msgspec import Struct
 
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import UserOptions
-    from services.shared.config.options.crossings import (
+    from services.shared.config.options.imports_exports import (
         Import,
         ServiceExport,
         ServiceImport,
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class AccountLimits(Struct, frozen=True, kw_only=True):
-    """Limits of an account; -1 is unlimited."""
+    """Account limits; -1 means unlimited."""
 
     max_connections: int = -1
     max_subscriptions: int = -1
@@ -29,7 +29,7 @@ class AccountLimits(Struct, frozen=True, kw_only=True):
 
 
 class AccountJetStream(Struct, frozen=True, kw_only=True):
-    """What streams of an account may take, all together and each; -1 is unlimited."""
+    """An account's total and per-stream JetStream limits; -1 means unlimited."""
 
     max_memory_bytes: int = -1
     max_file_bytes: int = -1
@@ -42,18 +42,18 @@ class AccountJetStream(Struct, frozen=True, kw_only=True):
 
 
 class SigningKey(Struct, frozen=True, kw_only=True):
-    """A key of an account that signs users. With a `template`, as JSON, that says what they may do."""
+    """An account signing key. For a scoped key, `template` holds its users' permissions and limits as JSON."""
 
     key: str
     template: str = ""
 
 
 class AccountClaims(Struct, frozen=True, kw_only=True):
-    """What the JWT of an account says beyond what a file can. Times are in seconds since 1970, 0 is none.
+    """Account settings that only a JWT can express. Times are Unix seconds, 0 if unset.
 
-    `revocations` are users and the time up to which their JWTs are void; `*` stands for all. `permissions` are those of
-    users without any. `tokens` are what the account shows for its imports; it is not `complete` where some
-    of them cannot be.
+    `revocations` pairs a user key (`*` for all) with the issue time up to which its JWTs are revoked. `permissions` is
+    the default for users. `tokens` holds the activation tokens of imports. `complete` is False if invalid imports were
+    dropped.
     """
 
     jwt: str
@@ -70,7 +70,7 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
 
 
 class AccountOptions(Struct, frozen=True, kw_only=True):
-    """One entry of `accounts`, or an account that its JWT describes (`claims`); the name of such a one is its key."""
+    """An account from the `accounts` block or from a JWT. A JWT account has `claims` and is named by its public key."""
 
     name: str
     nkey: str = ""

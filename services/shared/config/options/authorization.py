@@ -1,4 +1,4 @@
-"""Who may connect, and through whom: the `authorization` block, users wherever they stand, and proxies."""
+"""Options for users and for the `authorization` and `proxies` blocks."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class UserOptions(Struct, frozen=True, kw_only=True):
-    """One user: either `user` with `password`, or `nkey`. `permissions` already has the defaults filled in."""
+    """A user, identified by `user` and `password` or by `nkey`. Default permissions are already applied."""
 
     user: str = ""
     password: str = ""
@@ -26,9 +26,9 @@ class UserOptions(Struct, frozen=True, kw_only=True):
 
 
 class AuthorizationOptions(Struct, frozen=True, kw_only=True):
-    """The `authorization` block: a single user, a token, or a list of users (they exclude each other).
+    """The `authorization` block. A single user, a token and a user list are mutually exclusive.
 
-    `defined` tells an empty block from no block: the former keeps the server from inventing a user (security 1.8).
+    `defined` is True even for an empty block, which stops the server from creating an implicit no-auth user.
     """
 
     defined: bool = False
@@ -44,6 +44,6 @@ class AuthorizationOptions(Struct, frozen=True, kw_only=True):
 
 
 class ProxiesOptions(Struct, frozen=True, kw_only=True):
-    """The `proxies` block. `trusted` are public nkeys: who signs with one of them may stand before clients."""
+    """The `proxies` block. `trusted` lists the public nkeys of trusted proxies."""
 
     trusted: tuple[str, ...] = ()

@@ -1,4 +1,4 @@
-"""The `cluster` block: the other servers of the cluster, and the routes to them."""
+"""Cluster and route options."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 
 
 ROUTE_PING_INTERVAL_MAX_NS: Final = 30 * SECOND
-"""Between servers silence is noticed after this time, whatever is configured (reference: wire protocol 2.13)."""
+"""Upper limit on the route ping interval, regardless of configuration."""
 
 
 class ClusterOptions(Struct, frozen=True, kw_only=True):
-    """The `cluster` block. `port` 0 means that there is no cluster; `auth_timeout_ns` of None is the default.
+    """The `cluster` block. A `port` of 0 disables clustering; an `auth_timeout_ns` of None selects the default.
 
-    `pool_size` is how many connections there are to each other server, beside one for each of the `accounts`; negative is a
-    single one for everything. With `connect_backoff` configured routes are dialled again after twice as long each time. What
-    is 0 of pings and of the write deadline is as at the top level; `write_timeout` says whether a route that is late is
-    closed, which by default it is not.
+    `pool_size` is the number of routes per peer, plus one dedicated route for each of `accounts`; a negative value
+    disables pooling. `connect_backoff` doubles the reconnect delay for configured routes. Ping and write deadline
+    values of 0 inherit from the top level. `write_timeout` controls whether a slow route is closed (by default it is
+    not).
     """
 
     name: str = ""
@@ -48,6 +48,6 @@ class ClusterOptions(Struct, frozen=True, kw_only=True):
     compression: CompressionOptions = CompressionOptions(mode="accept")
     tls: TlsOptions | None = None
     permissions: Permissions | None = None
-    """To publish is what is imported from other servers, to subscribe what is exported to them."""
+    """`publish` restricts imports from other servers; `subscribe` restricts exports to them."""
 
     __repr__ = repr_without("password", "routes")

@@ -1,4 +1,4 @@
-"""The `gateway` block: the other clusters."""
+"""Gateway options."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class RemoteGatewayOptions(Struct, frozen=True, kw_only=True):
-    """Another cluster, and where some of its servers are."""
+    """A remote cluster and its seed URLs."""
 
     name: str = ""
     urls: tuple[str, ...] = ()
@@ -23,10 +23,10 @@ class RemoteGatewayOptions(Struct, frozen=True, kw_only=True):
 
 
 class GatewayOptions(Struct, frozen=True, kw_only=True):
-    """The `gateway` block. `name` is that of the cluster; `auth_timeout_ns` of None is the default.
+    """The `gateway` block. `name` is the cluster name; an `auth_timeout_ns` of None selects the default.
 
-    With `connect_backoff` another cluster is dialled again after twice as long each time. A write deadline of 0 is that of
-    the top level; `write_timeout` says whether a server that is late is cut, which by default it is not.
+    `connect_backoff` doubles the reconnect delay. A write deadline of 0 inherits from the top level. `write_timeout`
+    controls whether a slow connection is closed (by default it is not).
     """
 
     name: str = ""

@@ -1,4 +1,4 @@
-"""The `jetstream` block: what streams may take, and when what was acknowledged is on disk."""
+"""JetStream options: limits, durability and encryption."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from services.shared.telemetry.redaction import repr_without
 
 
 class JetStreamLimits(Struct, frozen=True, kw_only=True):
-    """Limits for the streams of all accounts; 0 is none."""
+    """Server-wide JetStream limits; 0 means unlimited."""
 
     max_ack_pending: int = 0
     max_request_batch: int = 0
@@ -17,13 +17,14 @@ class JetStreamLimits(Struct, frozen=True, kw_only=True):
 
 
 class JetStreamOptions(Struct, frozen=True, kw_only=True):
-    """The `jetstream` block. A size of -1 is three quarters of what the machine has.
+    """The `jetstream` block. A size of -1 means 75% of the machine's capacity.
 
-    `sync_interval_ns` is how long what was acknowledged may be in memory only; 0 is not at all. With `strict` a request with
-    members that nobody knows is refused. No two replicas are on nodes with the same tag that begins with `unique_tag`.
-    `max_buffered_bytes` and `max_buffered_messages` may wait for being stored, 0 is the engine's own limit: who publishes
-    more is told so. With an `encryption_key` files are encrypted with the `cipher`, `chachapoly` or `aes`; what was written
-    with the previous key can be read then.
+    `sync_interval_ns` is how long acknowledged data may wait for fsync; 0 syncs before the ack. `strict` rejects API
+    requests with unknown fields. No two replicas are placed on nodes that share a tag starting with `unique_tag`.
+
+    `max_buffered_bytes` and `max_buffered_messages` limit publishes waiting to be stored (0 uses the engine default);
+    further publishes get an error. `encryption_key` enables file encryption with `cipher` (`chachapoly` or `aes`).
+    Files written with `previous_encryption_key` remain readable.
     """
 
     max_memory_bytes: int = -1

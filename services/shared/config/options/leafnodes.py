@@ -1,4 +1,4 @@
-"""The `leafnodes` block: who may come as a leaf node, and the hubs that this server dials."""
+"""Options for inbound leafnode connections and remotes."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ if TYPE_CHECKING:
 
 
 class LeafUserOptions(Struct, frozen=True, kw_only=True):
-    """Somebody who may connect as a leaf node: `user` with `password`, or `nkey`. An empty `account` is the global one.
+    """A leafnode user, identified by `user` and `password` or by `nkey`. `account` defaults to the global account.
 
-    With `proxy_required` only through a trusted proxy.
+    With `proxy_required`, the user must connect through a trusted proxy.
     """
 
     user: str = ""
@@ -30,7 +30,7 @@ class LeafUserOptions(Struct, frozen=True, kw_only=True):
 
 
 class RemoteProxyOptions(Struct, frozen=True, kw_only=True):
-    """The `proxy` block of a remote: an HTTP proxy that is asked for a tunnel to the hub. Without a `url` there is none."""
+    """An HTTP proxy for tunneling to the hub. Disabled if `url` is empty."""
 
     url: str = ""
     username: str = ""
@@ -41,10 +41,10 @@ class RemoteProxyOptions(Struct, frozen=True, kw_only=True):
 
 
 class RemoteOptions(Struct, frozen=True, kw_only=True):
-    """One entry of `leafnodes.remotes`: a hub that this server dials, for one local account (empty: the global one).
+    """An entry of `leafnodes.remotes`: a hub connection for one local account (the global account by default).
 
-    `nkey_seed` is a seed, `credentials` a file. `hub` swaps the roles. Denied is what is asked of the other side (`imports`)
-    and what is sent to it (`exports`).
+    `credentials` is a file path. `hub` swaps the hub and spoke roles. `deny_imports` blocks subjects from the remote,
+    and `deny_exports` blocks subjects to it.
     """
 
     urls: tuple[str, ...] = ()
@@ -71,15 +71,15 @@ class RemoteOptions(Struct, frozen=True, kw_only=True):
 
     @property
     def identity(self) -> tuple[object, ...]:
-        """What tells an entry from others. It holds secrets."""
+        """The key that identifies this remote. Contains secrets."""
         return self.urls, self.account, self.credentials, self.nkey_seed
 
 
 class LeafnodesOptions(Struct, frozen=True, kw_only=True):
-    """The `leafnodes` block. Without a `port` nobody is accepted; `auth_timeout_ns` of None is the default.
+    """The `leafnodes` block. A `port` of 0 disables the listener; an `auth_timeout_ns` of None selects the default.
 
-    `users` are those who may connect; without any the rules for clients hold. `account` is for those who say nothing.
-    A `write_deadline_ns` of 0 is as at the top level; `write_timeout` says whether a server that is late is cut.
+    If `users` is empty, client authorization applies. `account` is used for leafnodes without credentials. A
+    `write_deadline_ns` of 0 inherits from the top level. `write_timeout` controls whether a slow connection is closed.
     """
 
     host: str = "0.0.0.0"

@@ -1,4 +1,4 @@
-"""Subject mappings: where messages go instead."""
+"""Subject mapping options."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class MappingDestination(Struct, frozen=True, kw_only=True):
 
 
 class SubjectMapping(Struct, frozen=True, kw_only=True):
-    """A source subject and where its messages go instead."""
+    """A source subject and its weighted destinations."""
 
     source: str
     destinations: tuple[MappingDestination, ...]

@@ -1,4 +1,4 @@
-"""The whole configuration of a node, with what belongs to no other part: its log, and natsfleet's own block."""
+"""Top-level node options, logging options and the `fleet` block."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class LogOptions(Struct, frozen=True, kw_only=True):
-    """Where log lines go and which levels are on."""
+    """Log destinations and levels."""
 
     debug: bool = False
     trace: bool = False
@@ -75,11 +75,11 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """natsfleet's own block, `fleet { ... }`."""
 
     routers: int = 1
-    """Router processes of the node, which take clients at the same address."""
+    """Number of router processes. They share the client port."""
     pending_bytes_max: int = 0
-    """Bound on all outbound buffers together; 0 picks a quarter of the machine's memory."""
+    """Limit on the total size of outbound buffers; 0 means a quarter of the machine's memory."""
     engine_threads: int = 0
-    """Threads of a router's engine; 0 picks two, or one on a machine with one processor."""
+    """Engine threads per router; 0 means two, or one on a single-CPU machine."""
     data_dir: str = ""
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""
@@ -91,7 +91,7 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
 
 
 class Options(Struct, frozen=True, kw_only=True):
-    """The whole configuration of a node."""
+    """The complete configuration of a node."""
 
     host: str = "0.0.0.0"
     port: int = 4222
@@ -111,7 +111,7 @@ class Options(Struct, frozen=True, kw_only=True):
     profiling_port: int = 0
 
     max_connections: int = 65_536
-    """0 means none allowed (the file's 0 is stored as -1 by nats-server; the effect is the same)."""
+    """0 allows no connections (nats-server stores this as -1)."""
     max_subscriptions: int = 0
     max_sub_tokens: int = 0
     max_control_line_bytes: int = 4_096
@@ -142,7 +142,7 @@ class Options(Struct, frozen=True, kw_only=True):
 
     tls: TlsOptions | None = None
     tls_from_flags: bool = False
-    """TLS was asked for on the command line; such a node refuses a reload, since the flags do not survive it."""
+    """TLS was enabled by flags. They do not survive a reload, so the node rejects reloads."""
     allow_non_tls: bool = False
     websocket: WebsocketOptions | None = None
     cluster: ClusterOptions | None = None
@@ -154,7 +154,7 @@ class Options(Struct, frozen=True, kw_only=True):
     """The configuration or a flag turns JetStream off, as opposed to not mentioning it."""
     js_domain: DomainOptions = DomainOptions()
     default_js_domain: Mapping[str, str] = MappingProxyType({})
-    """By account: the domain that its JetStream requests go to. An empty one lets them cross leafnodes as they are."""
+    """Default JetStream domain by account. An empty domain lets API requests cross leafnode connections unchanged."""
 
     fleet: FleetOptions = FleetOptions()
 

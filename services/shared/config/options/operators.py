@@ -1,4 +1,4 @@
-"""Who may issue accounts."""
+"""Operator mode and account resolver options."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ if TYPE_CHECKING:
     from services.shared.config.options.tls import TlsOptions
 
 
-class ClaimsDirectory(Struct, frozen=True, kw_only=True):
-    """Where the resolver of a node keeps the JWTs of accounts, and what it does with them.
+class ResolverDirectory(Struct, frozen=True, kw_only=True):
+    """Options of a directory resolver (`full` or `cache`).
 
-    With `deletes_files` nothing is left of a deleted JWT. A `limit` of 0 is none. Every `interval_ns`, at most once
-    a second, the directory is compared with that of another server; `timeout_ns` is how long an answer to that may
-    take. The accounts that are `preloaded` are in the configuration, too.
+    `deletes_files` enables hard deletes. A `limit` of 0 means unlimited. The directory is synced with another server
+    every `interval_ns` (at most once a second), waiting up to `timeout_ns` for a response. `preloaded` names the
+    accounts that are also in the config file.
 
-    A cache has only accounts that were used here: when the `limit` is reached those go that were not for longest, and any
-    goes that was not for `ttl_ns` (0 is never).
+    A cache holds only accounts used on this node. It evicts the least recently used at `limit`, and any unused for
+    `ttl_ns` (0 disables the TTL).
     """
 
     path: str
@@ -34,11 +34,11 @@ class ClaimsDirectory(Struct, frozen=True, kw_only=True):
 
 
 class OperatorOptions(Struct, frozen=True, kw_only=True):
-    """Who may issue accounts. Where anybody may, accounts and users come from JWTs and from nowhere else.
+    """Trusted operators and the resolver. In operator mode, all accounts and users come from JWTs.
 
-    `jwts` are those of operators, with their `trusted_keys`; `bare_keys` are trusted without one. `preloads` are the
-    accounts of the resolver before anybody asked who issued them; with a `directory` or a `url` others come while the node
-    runs. With `strict` only signing keys sign, not the keys that accounts and operators are known by.
+    `trusted_keys` come from the operator `jwts`; `bare_keys` are configured without a JWT. `preloads` are accounts
+    whose issuer has not been checked yet. With `directory` or `url`, more accounts are resolved at runtime. `strict`
+    requires JWTs to be signed with signing keys rather than identity keys.
     """
 
     jwts: tuple[str, ...] = ()
@@ -47,24 +47,24 @@ class OperatorOptions(Struct, frozen=True, kw_only=True):
     strict: bool = False
     system_account: str = ""
     resolver: str = ""
-    directory: ClaimsDirectory | None = None
+    directory: ResolverDirectory | None = None
     url: str = ""
     url_tls: TlsOptions | None = None
     preloads: tuple[AccountOptions, ...] = ()
     pinned: tuple[str, ...] = ()
-    """The only accounts whose users may connect, beside the system account; without any all are."""
+    """If set, only users of these accounts and the system account may connect."""
 
     @property
     def issuers(self) -> frozenset[str]:
-        """The keys whose signature makes an account."""
+        """The keys trusted to issue accounts."""
         return frozenset((*self.trusted_keys, *self.bare_keys))
 
     @property
-    def finds_accounts(self) -> bool:
-        """Whether accounts may come that the configuration does not have."""
+    def has_dynamic_resolver(self) -> bool:
+        """Whether accounts can be resolved at runtime."""
         return self.directory is not None or bool(self.url)
 
     @property
-    def are_trusted(self) -> bool:
-        """Whether there are any."""
+    def enabled(self) -> bool:
+        """Whether the node runs in operator mode."""
         return bool(self.issuers)

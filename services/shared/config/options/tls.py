@@ -1,4 +1,4 @@
-"""The `tls` blocks: certificates, and what is asked of the other side."""
+"""TLS options."""
 
 from __future__ import annotations
 
@@ -8,17 +8,18 @@ from services.shared.config.units import SECOND
 
 
 class TlsCertificate(Struct, frozen=True, kw_only=True):
-    """A certificate chain and its key, as paths."""
+    """Paths of a certificate chain and its private key."""
 
     cert_file: str
     key_file: str
 
 
 class TlsOptions(Struct, frozen=True, kw_only=True):
-    """One `tls` block. `handshake_first_delay_ns`: None = INFO first; 0 = handshake first; >0 = wait, then fall back.
+    """A `tls` block.
 
-    `certificates_listed`: they came from a `certs` array. `insecure` only matters to a side that dials. `check_known_urls`:
-    between servers, only those hosts may come that are dialled, too.
+    `handshake_first_delay_ns` is None to send INFO first, 0 to handshake first, or the delay before falling back to
+    INFO. `certificates_listed` means a `certs` array was used. `insecure` applies only to outbound connections.
+    `check_known_urls` accepts only servers whose certificate matches a configured URL.
     """
 
     certificates: tuple[TlsCertificate, ...] = ()
@@ -36,4 +37,4 @@ class TlsOptions(Struct, frozen=True, kw_only=True):
     connection_rate_limit: int = 0
     handshake_first_delay_ns: int | None = None
     files_digest: str = ""
-    """Over the content of all files named here, so that renewed certificates make a difference on reload."""
+    """Digest of the referenced files, so that a reload detects renewed certificates."""

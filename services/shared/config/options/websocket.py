@@ -1,4 +1,4 @@
-"""The `websocket` block."""
+"""WebSocket listener options."""
 
 from __future__ import annotations
 

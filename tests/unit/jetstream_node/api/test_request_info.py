@@ -1,10 +1,10 @@
-"""On whose behalf a server asks."""
+"""Parsing of the `Nats-Request-Info` header."""
 
 from __future__ import annotations
 
 import pytest
 
-from services.jetstream_node.api.request_info import asking_account
+from services.jetstream_node.api.request_info import parse_requester_account
 
 
 @pytest.mark.parametrize(
@@ -19,9 +19,9 @@ from services.jetstream_node.api.request_info import asking_account
         ("", ""),
     ],
 )
-def test_who_asks_is_told_by_a_header(fields: str, account: str) -> None:
-    assert asking_account(f"NATS/1.0\r\n{fields}\r\n\r\n".encode()) == account
+def test_requester_account_is_parsed(fields: str, account: str) -> None:
+    assert parse_requester_account(f"NATS/1.0\r\n{fields}\r\n\r\n".encode()) == account
 
 
-def test_without_headers_nobody_is_told() -> None:
-    assert asking_account(b"") == ""
+def test_account_is_empty_without_headers() -> None:
+    assert parse_requester_account(b"") == ""

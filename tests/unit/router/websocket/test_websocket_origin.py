@@ -1,4 +1,4 @@
-"""The origin check: what counts as equal, and that nothing odd slips through."""
+"""Origin header parsing and matching."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from services.router.websocket.origin import Origin, OriginPolicy, origin_policy, parse_origin
 
 
-def objection(policy: OriginPolicy, origin: str, *, host: str = "h", tls: bool = False) -> str | None:
-    return policy.objection(origin, host_field=host, tls=tls)
+def check(policy: OriginPolicy, origin: str, *, host: str = "h", tls: bool = False) -> str | None:
+    return policy.check(origin, host_header=host, tls=tls)
 
 
 SAME = origin_policy(same_origin=True, allowed_origins=())
@@ -29,14 +29,14 @@ LISTED = origin_policy(
         ("http://[::1]:90", Origin(scheme="http", host="::1", port=90)),
     ],
 )
-def test_an_origin_is_scheme_host_and_port(text: str, origin: Origin) -> None:
+def test_parse_origin(text: str, origin: Origin) -> None:
     assert parse_origin(text) == origin
 
 
 @pytest.mark.parametrize(
     "text", ["", "null", "a.com", "//a.com", "/abs", "http://", "http://a.com:x", "http://a.com:", "ftp://a.com", "*"]
 )
-def test_what_is_no_origin_is_refused(text: str) -> None:
+def test_invalid_origin_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):
         parse_origin(text)
 
@@ -62,7 +62,7 @@ def test_what_is_no_origin_is_refused(text: str) -> None:
     ],
 )
 def test_same_origin_compares_scheme_host_and_port(host: str, origin: str, tls: bool, same: bool) -> None:
-    assert (objection(SAME, origin, host=host, tls=tls) is None) is same
+    assert (check(SAME, origin, host=host, tls=tls) is None) is same
 
 
 @pytest.mark.parametrize(
@@ -82,25 +82,25 @@ def test_same_origin_compares_scheme_host_and_port(host: str, origin: str, tls: 
         ("http://a.com, http://b.com", False),
     ],
 )
-def test_listed_origins_must_match_entirely(origin: str, allowed: bool) -> None:
-    assert (objection(LISTED, origin) is None) is allowed
+def test_allowed_origins_require_exact_match(origin: str, allowed: bool) -> None:
+    assert (check(LISTED, origin) is None) is allowed
 
 
 def test_both_rules_must_hold_when_both_are_configured() -> None:
     policy = origin_policy(same_origin=True, allowed_origins=("http://a.com",))
-    assert objection(policy, "http://a.com", host="a.com") is None
-    assert objection(policy, "http://a.com", host="h") == "not same origin"
-    assert objection(policy, "http://h", host="h") == "not in the allowed list"
+    assert check(policy, "http://a.com", host="a.com") is None
+    assert check(policy, "http://a.com", host="h") == "not same origin"
+    assert check(policy, "http://h", host="h") == "not in the allowed list"
 
 
-def test_without_origin_or_without_rules_everything_passes() -> None:
-    assert objection(SAME, "") is None
-    assert objection(LISTED, "") is None
-    assert objection(origin_policy(same_origin=False, allowed_origins=()), "garbage") is None
+def test_missing_origin_or_empty_policy_passes() -> None:
+    assert check(SAME, "") is None
+    assert check(LISTED, "") is None
+    assert check(origin_policy(same_origin=False, allowed_origins=()), "garbage") is None
 
 
 @given(st.text(), st.text())
-def test_odd_fields_are_refused_without_raising(origin: str, host: str) -> None:
+def test_arbitrary_headers_are_rejected_without_raising(origin: str, host: str) -> None:
     if origin:
         policy = origin_policy(same_origin=True, allowed_origins=("http://only.example",))
-        assert objection(policy, origin, host=host) is not None
+        assert check(policy, origin, host=host) is not None

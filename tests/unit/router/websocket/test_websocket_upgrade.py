@@ -1,4 +1,4 @@
-"""The upgrade machine: outcomes. Answers are compared with the real server byte for byte in tests/interop."""
+"""The WebSocket upgrade state machine."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from services.router.websocket.request import REQUEST_BYTES_MAX, REQUEST_LINE_BYTES_MAX
 from services.router.websocket.upgrade import (
-    Accepted,
     NeedMore,
-    Refused,
+    UpgradeAccepted,
     UpgradeKind,
     UpgradeMachine,
+    UpgradeRejected,
     UpgradeRules,
     accept_value,
     upgrade_rules,
@@ -33,7 +33,7 @@ OPTIONS = WebsocketOptions(no_tls=True, compression=True)
 
 
 def request(line: str = "GET / HTTP/1.1", **changes: str | None) -> bytes:
-    """A request; `X_Y="v"` sets a field, None removes it."""
+    """Build a request. `X_Y="v"` sets header X-Y, and None removes it."""
     fields: dict[str, str | None] = {**FIELDS, **{name.replace("_", "-"): value for name, value in changes.items()}}
     lines = [line, *(f"{name}: {value}" for name, value in fields.items() if value is not None), "", ""]
     return "\r\n".join(lines).encode("latin-1")
@@ -43,28 +43,28 @@ def rules(options: WebsocketOptions = OPTIONS) -> UpgradeRules:
     return upgrade_rules(options, tls=False)
 
 
-def outcome(data: bytes, listener: UpgradeRules | None = None) -> NeedMore | Refused | Accepted:
+def outcome(data: bytes, listener: UpgradeRules | None = None) -> NeedMore | UpgradeRejected | UpgradeAccepted:
     return UpgradeMachine(listener or rules()).receive(data)
 
 
-def accepted(data: bytes, listener: UpgradeRules | None = None) -> Accepted:
+def assert_accepted(data: bytes, listener: UpgradeRules | None = None) -> UpgradeAccepted:
     result = outcome(data, listener)
-    assert isinstance(result, Accepted), result
+    assert isinstance(result, UpgradeAccepted), result
     return result
 
 
-def refused(data: bytes, listener: UpgradeRules | None = None) -> tuple[int, str]:
+def assert_rejected(data: bytes, listener: UpgradeRules | None = None) -> tuple[int, str]:
     result = outcome(data, listener)
-    assert isinstance(result, Refused), result
+    assert isinstance(result, UpgradeRejected), result
     return int(result.response.split()[1]), result.reason
 
 
-def test_accept_value_is_that_of_the_rfc() -> None:
+def test_accept_value_matches_rfc_example() -> None:
     assert accept_value(KEY) == "s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
 
 
 def test_plain_client_is_accepted_without_extras() -> None:
-    assert accepted(request()) == Accepted(
+    assert assert_accepted(request()) == UpgradeAccepted(
         response=(
             b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
             b"Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n"
@@ -75,14 +75,17 @@ def test_plain_client_is_accepted_without_extras() -> None:
 
 def test_compression_needs_an_offer_and_the_option() -> None:
     offer = request(Sec_WebSocket_Extensions="permessage-deflate; client_max_window_bits")
-    assert accepted(offer).compress
-    assert b"\r\nSec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; " in accepted(offer).response
-    assert not accepted(offer, rules(WebsocketOptions(no_tls=True))).compress
-    assert not accepted(request()).compress
+    assert assert_accepted(offer).compress
+    assert (
+        b"\r\nSec-WebSocket-Extensions: permessage-deflate; server_no_context_takeover; "
+        in assert_accepted(offer).response
+    )
+    assert not assert_accepted(offer, rules(WebsocketOptions(no_tls=True))).compress
+    assert not assert_accepted(request()).compress
 
 
 @pytest.mark.parametrize(
-    ("offer", "taken"),
+    ("offer", "negotiated"),
     [
         ("permessage-deflate", True),
         ("foo, Permessage-Deflate ; client_max_window_bits=10", True),
@@ -94,25 +97,25 @@ def test_compression_needs_an_offer_and_the_option() -> None:
         ("", False),
     ],
 )
-def test_an_offer_that_the_fixed_answer_would_not_fit_is_declined(offer: str, taken: bool) -> None:
-    assert accepted(request(Sec_WebSocket_Extensions=offer)).compress is taken
+def test_incompatible_deflate_offer_is_declined(offer: str, negotiated: bool) -> None:
+    assert assert_accepted(request(Sec_WebSocket_Extensions=offer)).compress is negotiated
 
 
-def test_no_masking_is_agreed_only_for_the_exact_word() -> None:
-    assert accepted(request(Nats_No_Masking="true")).no_masking
-    assert b"\r\nNats-No-Masking: true\r\n" in accepted(request(Nats_No_Masking="true")).response
-    assert not accepted(request(Nats_No_Masking="True")).no_masking
+def test_no_masking_value_is_case_sensitive() -> None:
+    assert assert_accepted(request(Nats_No_Masking="true")).no_masking
+    assert b"\r\nNats-No-Masking: true\r\n" in assert_accepted(request(Nats_No_Masking="true")).response
+    assert not assert_accepted(request(Nats_No_Masking="True")).no_masking
 
 
-def test_browsers_are_known_by_their_user_agent() -> None:
-    def of(agent: str) -> tuple[bool, bool]:
-        result = accepted(request(User_Agent=agent))
+def test_browser_is_detected_by_user_agent() -> None:
+    def detect(agent: str) -> tuple[bool, bool]:
+        result = assert_accepted(request(User_Agent=agent))
         return result.browser, result.fragment_compressed
 
-    assert of("Mozilla/5.0 Firefox/130") == (True, True)
-    assert of("Mozilla/5.0 Version/17 Safari/605") == (True, False)
-    assert of("mozilla/5.0") == (False, True)
-    assert of("Go-http-client/1.1") == (False, True)
+    assert detect("Mozilla/5.0 Firefox/130") == (True, True)
+    assert detect("Mozilla/5.0 Version/17 Safari/605") == (True, False)
+    assert detect("mozilla/5.0") == (False, True)
+    assert detect("Go-http-client/1.1") == (False, True)
 
 
 @pytest.mark.parametrize(
@@ -126,35 +129,35 @@ def test_browsers_are_known_by_their_user_agent() -> None:
         ("", ""),
     ],
 )
-def test_first_forwarded_address_is_noted(field: str, address: str) -> None:
-    assert accepted(request(X_Forwarded_For=field)).client_ip == address
+def test_first_forwarded_address_is_used(field: str, address: str) -> None:
+    assert assert_accepted(request(X_Forwarded_For=field)).client_ip == address
 
 
 def test_configured_headers_come_last() -> None:
     options = WebsocketOptions(no_tls=True, headers={"X-One": "1", "x-two": "2"})
-    assert accepted(request(), rules(options)).response.endswith(b"xOo=\r\nX-One: 1\r\nx-two: 2\r\n\r\n")
+    assert assert_accepted(request(), rules(options)).response.endswith(b"xOo=\r\nX-One: 1\r\nx-two: 2\r\n\r\n")
 
 
 def test_path_suffix_selects_the_protocol() -> None:
     listener = upgrade_rules(OPTIONS, tls=False, leafnodes=True, mqtt=True)
 
     def kind(target: str) -> UpgradeKind:
-        return accepted(request(f"GET {target} HTTP/1.1"), listener).kind
+        return assert_accepted(request(f"GET {target} HTTP/1.1"), listener).kind
 
     assert kind("/leafnode") is kind("/a/b/leafnode?x=y") is kind("http://h/leafnode") is UpgradeKind.LEAFNODE
     assert kind("/mqtt") is kind("/a/mqtt") is UpgradeKind.MQTT
     assert kind("/") is kind("/mqtt/") is kind("/x?/leafnode") is kind("/xmqtt") is UpgradeKind.CLIENT
-    mqtt = accepted(request("GET /mqtt HTTP/1.1"), listener)
+    mqtt = assert_accepted(request("GET /mqtt HTTP/1.1"), listener)
     assert b"\r\nSec-Websocket-Protocol: mqtt\r\n" in mqtt.response
 
 
-def test_protocols_that_are_off_are_not_found_whatever_else_is_wrong() -> None:
-    assert refused(request("POST /mqtt HTTP/1.1", Upgrade=None)) == (404, "mqtt websocket endpoint not enabled")
-    assert refused(request("GET /leafnode HTTP/1.1")) == (404, "leafnode websocket endpoint not enabled")
+def test_disabled_endpoint_returns_404_before_other_checks() -> None:
+    assert assert_rejected(request("POST /mqtt HTTP/1.1", Upgrade=None)) == (404, "mqtt websocket endpoint not enabled")
+    assert assert_rejected(request("GET /leafnode HTTP/1.1")) == (404, "leafnode websocket endpoint not enabled")
 
 
 @pytest.mark.parametrize(
-    ("data", "answer"),
+    ("data", "expected"),
     [
         (request("POST / HTTP/1.1"), (405, "request method must be GET")),
         (request("CONNECT h:80 HTTP/1.1"), (405, "request method must be GET")),
@@ -168,27 +171,30 @@ def test_protocols_that_are_off_are_not_found_whatever_else_is_wrong() -> None:
         (request(Sec_WebSocket_Version="12"), (400, "invalid version")),
     ],
 )
-def test_each_broken_rule_is_named(data: bytes, answer: tuple[int, str]) -> None:
-    assert refused(data) == answer
+def test_rejection_status_and_reason(data: bytes, expected: tuple[int, str]) -> None:
+    assert assert_rejected(data) == expected
 
 
-def test_list_fields_may_have_more_elements() -> None:
+def test_list_headers_allow_extra_tokens() -> None:
     data = request(Upgrade="foo, WebSocket", Connection="keep-alive, upgrade", Sec_WebSocket_Version="8, 13")
-    assert isinstance(outcome(data), Accepted)
+    assert isinstance(outcome(data), UpgradeAccepted)
 
 
-def test_a_foreign_origin_is_forbidden() -> None:
+def test_cross_origin_request_is_forbidden() -> None:
     listener = rules(WebsocketOptions(no_tls=True, same_origin=True))
-    assert refused(request(Origin="http://evil.example"), listener) == (403, "origin not allowed: not same origin")
-    assert refused(request(Sec_WebSocket_Origin="http://evil.example"), listener)[0] == 403
-    assert isinstance(outcome(request(Origin="http://NATS.example:80"), listener), Accepted)
-    assert isinstance(outcome(request(), listener), Accepted)
+    assert assert_rejected(request(Origin="http://evil.example"), listener) == (
+        403,
+        "origin not allowed: not same origin",
+    )
+    assert assert_rejected(request(Sec_WebSocket_Origin="http://evil.example"), listener)[0] == 403
+    assert isinstance(outcome(request(Origin="http://NATS.example:80"), listener), UpgradeAccepted)
+    assert isinstance(outcome(request(), listener), UpgradeAccepted)
 
 
-def test_the_absolute_form_overrules_the_host_field() -> None:
+def test_absolute_target_overrides_host_header() -> None:
     listener = rules(WebsocketOptions(no_tls=True, same_origin=True))
     data = request("GET http://other.example/x HTTP/1.1", Origin="http://other.example")
-    assert isinstance(outcome(data, listener), Accepted)
+    assert isinstance(outcome(data, listener), UpgradeAccepted)
 
 
 @pytest.mark.parametrize(
@@ -207,54 +213,54 @@ def test_the_absolute_form_overrules_the_host_field() -> None:
         (request(Transfer_Encoding="gzip"), 501),
     ],
 )
-def test_what_is_not_http_is_refused(data: bytes, status: int) -> None:
-    assert refused(data)[0] == status
-    assert refused(data)[1].startswith("invalid HTTP request: ")
+def test_malformed_http_is_rejected(data: bytes, status: int) -> None:
+    assert assert_rejected(data)[0] == status
+    assert assert_rejected(data)[1].startswith("invalid HTTP request: ")
 
 
-def test_another_protocol_is_refused_at_its_first_line() -> None:
-    assert refused(b"CONNECT {}\r\n") == (400, "invalid HTTP request: request line b'CONNECT {}\\r'")
+def test_non_http_is_rejected_at_first_line() -> None:
+    assert assert_rejected(b"CONNECT {}\r\n") == (400, "invalid HTTP request: request line b'CONNECT {}\\r'")
 
 
-def test_an_endless_request_line_is_cut_off() -> None:
+def test_oversized_request_line_is_rejected() -> None:
     machine = UpgradeMachine(rules())
     assert machine.receive(b"GET /") == NeedMore()
     result = machine.receive(b"x" * REQUEST_LINE_BYTES_MAX)
-    assert isinstance(result, Refused)
+    assert isinstance(result, UpgradeRejected)
     assert result.response.startswith(b"HTTP/1.1 414 URI Too Long\r\n")
 
 
-def test_an_endless_request_is_cut_off() -> None:
+def test_oversized_request_is_rejected() -> None:
     machine = UpgradeMachine(rules())
     assert machine.receive(b"GET / HTTP/1.1\r\nX: ") == NeedMore()
     assert machine.receive(b"x" * (REQUEST_BYTES_MAX - 100)) == NeedMore()
     result = machine.receive(b"x" * 1000)
-    assert isinstance(result, Refused)
+    assert isinstance(result, UpgradeRejected)
     assert result.response.startswith(b"HTTP/1.1 431 ")
 
 
 @pytest.mark.parametrize("extra", [b"x", b"\x81\x80abcd"])
-def test_data_before_the_answer_drops_the_connection(extra: bytes) -> None:
-    expected = Refused(response=b"", reason="client sent data before handshake is complete")
+def test_early_data_closes_connection(extra: bytes) -> None:
+    expected = UpgradeRejected(response=b"", reason="client sent data before handshake is complete")
     assert outcome(request() + extra) == expected
     assert outcome(request(Content_Length="3") + b"abc") == expected
     assert outcome(request(Content_Length="3")) == expected
-    assert refused(request(Upgrade=None) + extra)[0] == 400
+    assert assert_rejected(request(Upgrade=None) + extra)[0] == 400
 
 
-def test_a_refused_head_request_gets_no_body() -> None:
+def test_rejected_head_request_has_no_body() -> None:
     result = outcome(request("HEAD / HTTP/1.1"))
-    assert isinstance(result, Refused)
+    assert isinstance(result, UpgradeRejected)
     assert result.response.endswith(b"\r\n\r\n")
 
 
-def test_cookies_reach_the_outcome() -> None:
+def test_result_includes_cookies() -> None:
     listener = rules(WebsocketOptions(no_tls=True, user_cookie="u"))
-    assert accepted(request(Cookie="x=y; u=alice"), listener).cookies.user == "alice"
+    assert assert_accepted(request(Cookie="x=y; u=alice"), listener).cookies.user == "alice"
 
 
 @given(cuts=st.lists(st.integers(min_value=0, max_value=400), max_size=8), lf_only=st.booleans())
-def test_cutting_a_request_changes_nothing(cuts: list[int], lf_only: bool) -> None:
+def test_fragmented_request_gives_same_result(cuts: list[int], lf_only: bool) -> None:
     data = request("GET /x HTTP/1.1", Cookie="u=alice", User_Agent="Mozilla/5.0", Nats_No_Masking="true")
     data = data.replace(b"\r\n", b"\n") if lf_only else data
     ends = [*sorted(min(cut, len(data)) for cut in cuts), len(data)]

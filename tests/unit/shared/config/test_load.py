@@ -1,47 +1,47 @@
-"""Flags over the file, at start and on a reload."""
+"""Precedence of flags over the config file, at startup and on reload."""
 
 from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import FileError, OptionErrors, ParseError, ValidationError
+from services.shared.config.errors import FileError, InvalidOptionsError, ParseError, ValidationError
+from services.shared.config.flags.overrides import KEPT_ON_RELOAD, FlagOverrides, flags_for_reload
 from services.shared.config.load import check_file, load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsCertificate
-from services.shared.config.overrides import KEPT_ON_RELOAD, FlagOverrides, flags_after_start
-from tests.kit.config_files import FILE, load, reader
+from tests.kit.config_files import FILE, load, make_file_reader
 from tests.kit.config_tables import tls_files
 
 
-def _flags(**given: object) -> FlagOverrides:
-    return FlagOverrides(config_file=FILE, **given)  # type: ignore[arg-type]
+def _flags(**overrides: object) -> FlagOverrides:
+    return FlagOverrides(config_file=FILE, **overrides)  # type: ignore[arg-type]
 
 
-def test_without_a_file_the_defaults_and_the_flags_count() -> None:
-    loaded = load_options(flags=FlagOverrides(port=-1), environ={}, read_file=reader({}))
+def test_defaults_and_flags_apply_without_file() -> None:
+    loaded = load_options(flags=FlagOverrides(port=-1), environ={}, read_file=make_file_reader({}))
     assert loaded.options.port == -1
     assert loaded.options.config_file == loaded.options.config_digest == ""
-    assert load_options(flags=FlagOverrides(), environ={}, read_file=reader({})).options == Options()
+    assert load_options(flags=FlagOverrides(), environ={}, read_file=make_file_reader({})).options == Options()
 
 
-def test_a_given_flag_beats_the_file_even_when_it_says_no() -> None:
+def test_false_flag_overrides_file() -> None:
     loaded = load("debug: true, port: 1, host: h, log_file: f", flags=_flags(debug=False, port=2, log_file="g"))
     assert (loaded.options.log.debug, loaded.options.port, loaded.options.host) == (False, 2, "h")
     assert loaded.options.log.log_file == "g"
 
 
-def test_a_port_of_zero_is_the_default_port() -> None:
+def test_port_zero_selects_default() -> None:
     assert load("port: 1", flags=_flags(port=0)).options.port == 4222
 
 
-def test_flags_of_users_are_laid_over_the_block() -> None:
+def test_auth_flags_merge_with_block() -> None:
     options = load("authorization {user: a, password: b, timeout: 5}", flags=_flags(password="c")).options
     assert (options.authorization.user, options.authorization.password) == ("a", "c")
     assert options.authorization.timeout_ns == 5_000_000_000
 
 
 class TestTlsFlags:
-    def test_they_replace_the_block(self) -> None:
+    def test_flags_replace_tls_block(self) -> None:
         flags = _flags(tls_cert="ec.crt", tls_key="ec.key", tls_ca_cert="ec2.crt", tls_verify=True)
         options = load(
             "tls {cert_file: rsa.crt, key_file: rsa.key, timeout: 9}", flags=flags, files=tls_files()
@@ -67,41 +67,41 @@ class TestTlsFlags:
             ),
         ],
     )
-    def test_they_must_make_sense(self, flags: FlagOverrides, reason: str) -> None:
-        with pytest.raises(ValidationError) as refusal:
-            load_options(flags=flags, environ={}, read_file=reader({}))
-        assert str(refusal.value) == reason
+    def test_invalid_flags_are_rejected(self, flags: FlagOverrides, reason: str) -> None:
+        with pytest.raises(ValidationError) as raised:
+            load_options(flags=flags, environ={}, read_file=make_file_reader({}))
+        assert str(raised.value) == reason
 
 
 class TestReload:
-    def test_only_the_lasting_flags_survive(self) -> None:
+    def test_startup_only_flags_are_dropped(self) -> None:
         flags = _flags(port=1, debug=True, server_name="x", https_port=5, tls=True, tls_cert="a", log_size_limit=5)
-        kept = flags_after_start(flags)
+        kept = flags_for_reload(flags)
         assert kept == _flags(port=1, debug=True)
 
     def test_a_kept_flag_wins_over_the_new_file(self) -> None:
         flags = _flags(debug=False, server_name="x")
-        options = reload_options(flags=flags, environ={}, read_file=reader({FILE: "debug: true"})).options
+        options = reload_options(flags=flags, environ={}, read_file=make_file_reader({FILE: "debug: true"})).options
         assert (options.log.debug, options.server_name) == (False, "")
 
     def test_a_node_without_a_file_cannot_reload(self) -> None:
-        with pytest.raises(FileError) as refusal:
-            reload_options(flags=FlagOverrides(), environ={}, read_file=reader({}))
-        assert str(refusal.value) == "can only reload config when a file is provided using -c or --config"
+        with pytest.raises(FileError) as raised:
+            reload_options(flags=FlagOverrides(), environ={}, read_file=make_file_reader({}))
+        assert str(raised.value) == "can only reload config when a file is provided using -c or --config"
 
     def test_every_kept_flag_exists(self) -> None:
         assert set(FlagOverrides.__struct_fields__) >= KEPT_ON_RELOAD
 
 
-def test_a_missing_file_is_named() -> None:
-    with pytest.raises(FileError) as refusal:
-        check_file("nope.conf", environ={}, read_file=reader({}))
-    assert str(refusal.value) == "open nope.conf: no such file or directory"
+def test_missing_file_error_includes_path() -> None:
+    with pytest.raises(FileError) as raised:
+        check_file("nope.conf", environ={}, read_file=make_file_reader({}))
+    assert str(raised.value) == "open nope.conf: no such file or directory"
 
 
-def test_checking_a_file_refuses_warnings_too() -> None:
-    assert check_file(FILE, environ={}, read_file=reader({FILE: "port: 4222"})).startswith("sha256:797533eb")
-    with pytest.raises(OptionErrors):
-        check_file(FILE, environ={}, read_file=reader({FILE: "ping_interval: 5"}))
+def test_check_file_fails_on_warnings() -> None:
+    assert check_file(FILE, environ={}, read_file=make_file_reader({FILE: "port: 4222"})).startswith("sha256:797533eb")
+    with pytest.raises(InvalidOptionsError):
+        check_file(FILE, environ={}, read_file=make_file_reader({FILE: "ping_interval: 5"}))
     with pytest.raises(ParseError):
-        check_file(FILE, environ={}, read_file=reader({FILE: "port: [1"}))
+        check_file(FILE, environ={}, read_file=make_file_reader({FILE: "port: [1"}))

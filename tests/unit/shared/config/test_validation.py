@@ -1,4 +1,4 @@
-"""Contradictions between options, in nats-server's words where it has some (reference: operations 2.13)."""
+"""Validation of conflicting options."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ WEBSOCKET = "websocket {port: 1, no_tls: true, %s}"
         'cluster {compression {mode: s2_auto, rtts: ["-5ms", "0s", "10ms", "0s", "0s"]}}',
     ],
 )
-def test_sound_options_pass(text: str) -> None:
+def test_valid_options_pass(text: str) -> None:
     validate_options(load(text).options)
 
 
@@ -62,7 +62,7 @@ def test_sound_options_pass(text: str) -> None:
         ),
         (
             "cluster {port: 1, tls {verify: true}}",
-            "TLS of a cluster needs a certificate: each server shows its own, whoever dials",
+            "cluster TLS requires a certificate; set cert_file and key_file",
         ),
         (
             "gateway {name: a, port: 1}, leafnodes {port: 2}",
@@ -70,7 +70,7 @@ def test_sound_options_pass(text: str) -> None:
         ),
         (
             "gateway {name: a, port: 1}, fleet {routers: 2}",
-            "a gateway is not supported yet where a node has several routers",
+            "gateways are not supported yet on a node with several routers",
         ),
         ("gateway {port: 1}", "gateway has no name"),
         ("gateway {name: a}", 'gateway "a" has no port specified (select -1 for random port)'),
@@ -150,18 +150,18 @@ def test_sound_options_pass(text: str) -> None:
             'found duplicate account name "X" in pinned accounts list ["X" "X" "$SYS"]',
         ),
         ("https: 2", "Can't start monitoring: TLS cert and key required for HTTPS"),
-        ("port: 65536", "port wants a number from 0 to 65535, or -1 for a free one, got 65536"),
-        ("http: -2", "http_port wants a number from 0 to 65535, or -1 for a free one, got -2"),
+        ("port: 65536", "port must be from 0 to 65535, or -1 for a random port, got 65536"),
+        ("http: -2", "http_port must be from 0 to 65535, or -1 for a random port, got -2"),
     ],
 )
-def test_contradictions_are_refused(text: str, reason: str) -> None:
-    with pytest.raises(ValidationError) as refusal:
+def test_conflicting_options_are_rejected(text: str, reason: str) -> None:
+    with pytest.raises(ValidationError) as raised:
         validate_options(load(text, files=tls_files()).options)
-    assert str(refusal.value) == reason
+    assert str(raised.value) == reason
 
 
 @pytest.mark.parametrize("header", ['"X\\r\\nY": a', '"X Y": a', 'X: "a\\r\\nSet-Cookie: b"', '"": a'])
-def test_headers_cannot_smuggle_others(header: str) -> None:
+def test_header_injection_is_rejected(header: str) -> None:
     options = load(WEBSOCKET % f"headers {{{header}}}").options
     with pytest.raises(ValidationError, match="websocket: invalid"):
         validate_options(options)

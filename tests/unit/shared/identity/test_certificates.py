@@ -1,4 +1,4 @@
-"""What a certificate says about its owner, spelled the way the reference server spelled the same certificates."""
+"""Certificate identities, formatted as nats-server formats them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID as Oid
 
-from services.shared.identity.certificates import PeerCertificate, read_certificate
+from services.shared.identity.certificates import PeerCertificate, parse_certificate
 from services.shared.identity.distinguished_names import parse_name
 from services.shared.identity.errors import CertificateError
 
@@ -21,7 +21,7 @@ Rdn = tuple[tuple[x509.ObjectIdentifier, str], ...]
 
 
 def der(*rdns: Rdn, names: tuple[x509.GeneralName, ...] = ()) -> bytes:
-    """A certificate with this subject, in encoded order, and these alternative names."""
+    """Build a certificate with the given RDNs (in encoded order) and alternative names."""
     now = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
     subject = x509.Name(
         [x509.RelativeDistinguishedName([x509.NameAttribute(oid, value) for oid, value in rdn]) for rdn in rdns]
@@ -41,7 +41,7 @@ def der(*rdns: Rdn, names: tuple[x509.GeneralName, ...] = ()) -> bytes:
 
 
 def read(*rdns: Rdn, names: tuple[x509.GeneralName, ...] = ()) -> PeerCertificate:
-    return read_certificate(der(*rdns, names=names))
+    return parse_certificate(der(*rdns, names=names))
 
 
 def test_alternative_names_keep_their_order() -> None:
@@ -57,21 +57,21 @@ def test_alternative_names_keep_their_order() -> None:
     assert certificate.dns_names == ("d.x",)
     assert certificate.uris == ("spiffe://h/p",)
     assert certificate.subject == ""
-    assert certificate.names_someone
+    assert certificate.has_identity
 
 
-def test_a_certificate_without_any_name_is_nobody() -> None:
-    assert not read().names_someone
+def test_certificate_without_names_has_no_identity() -> None:
+    assert not read().has_identity
 
 
-def test_the_subject_is_printed_backwards_and_escaped() -> None:
+def test_subject_is_reversed_and_escaped() -> None:
     certificate = read(
         ((Oid.COUNTRY_NAME, "US"),), ((Oid.ORGANIZATION_NAME, "zeta, inc"),), ((Oid.COMMON_NAME, ' #x"<é> '),)
     )
     assert certificate.subject == certificate.mapped_subject == 'CN=\\ #x\\"\\<é\\>\\ ,O=zeta\\, inc,C=US'
 
 
-def test_printing_regroups_the_subject_as_go_does() -> None:
+def test_subject_order_matches_go() -> None:
     certificate = read(
         ((Oid.SERIAL_NUMBER, "7"),),
         ((Oid.COMMON_NAME, "one"),),
@@ -84,10 +84,10 @@ def test_printing_regroups_the_subject_as_go_does() -> None:
     )
     assert certificate.mapped_subject == "SERIALNUMBER=7,CN=two,POSTALCODE=1,STREET=s,L=L,ST=ST"
     assert certificate.subject == certificate.mapped_subject + ",0.9.2342.19200300.100.1.1=uid1"
-    assert certificate.name is None, "an attribute that names are not compared by"
+    assert certificate.name is None, "UID is not a comparable attribute"
 
 
-def test_values_of_one_type_are_printed_together() -> None:
+def test_attributes_of_same_type_are_grouped() -> None:
     certificate = read(
         ((Oid.COMMON_NAME, "Jim"), (Oid.ORGANIZATION_NAME, "o")),
         ((Oid.ORGANIZATIONAL_UNIT_NAME, "b"),),
@@ -97,7 +97,7 @@ def test_values_of_one_type_are_printed_together() -> None:
     assert certificate.name == parse_name("OU=a,OU=b,CN=Jim+O=o")
 
 
-def test_domain_components_follow_in_encoded_order() -> None:
+def test_domain_components_keep_encoded_order() -> None:
     certificate = read(
         ((Oid.DOMAIN_COMPONENT, "com"),),
         ((Oid.DOMAIN_COMPONENT, "example"),),
@@ -109,10 +109,10 @@ def test_domain_components_follow_in_encoded_order() -> None:
     assert certificate.name == parse_name("CN=Bob,OU=Users,DC=example,DC=com")
 
 
-def test_digests_are_those_of_the_key_and_of_the_certificate() -> None:
+def test_key_and_certificate_digests() -> None:
     encoded = der(((Oid.COMMON_NAME, "a"),))
     key = KEY.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    certificate = read_certificate(encoded)
+    certificate = parse_certificate(encoded)
     assert certificate.cert_sha256 == hashlib.sha256(encoded).hexdigest()
     assert certificate.spki_sha256 == hashlib.sha256(key).hexdigest()
     assert certificate.is_pinned([certificate.spki_sha256.upper()])
@@ -120,6 +120,6 @@ def test_digests_are_those_of_the_key_and_of_the_certificate() -> None:
 
 
 @pytest.mark.parametrize("encoded", [b"", b"x", der(((Oid.COMMON_NAME, "a"),))[:-1]])
-def test_what_is_no_certificate_is_refused(encoded: bytes) -> None:
+def test_malformed_certificate_is_rejected(encoded: bytes) -> None:
     with pytest.raises(CertificateError, match="cannot read the peer certificate"):
-        read_certificate(encoded)
+        parse_certificate(encoded)

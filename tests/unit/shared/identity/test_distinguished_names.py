@@ -1,4 +1,4 @@
-"""Names in RFC 4514 form and when two of them are the same person."""
+"""Parsing and comparison of RFC 4514 distinguished names."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ from services.shared.identity.errors import NameSyntaxError
         ("CN=", "CN= "),
     ],
 )
-def test_spelling_does_not_matter(text: str, same: str) -> None:
+def test_equivalent_forms_are_equal(text: str, same: str) -> None:
     assert parse_name(text) == parse_name(same)
 
 
-def test_order_and_values_matter_for_the_exact_comparison() -> None:
+def test_equality_depends_on_order_and_values() -> None:
     assert parse_name("CN=carol,O=zeta") != parse_name("O=zeta,CN=carol")
     assert parse_name("CN=carol") != parse_name("CN=Carol")
     assert parse_name("CN=a+O=b") != parse_name("CN=a,O=b")
 
 
-def test_relative_names_are_compared_in_any_order() -> None:
+def test_same_relative_names_ignores_order() -> None:
     assert same_relative_names(parse_name("CN=carol,O=zeta"), parse_name("O=zeta,CN=carol"))
     assert not same_relative_names(parse_name("CN=carol,O=zeta"), parse_name("CN=carol"))
     assert not same_relative_names(parse_name("CN=carol"), parse_name("CN=dave"))
@@ -44,13 +44,13 @@ def test_relative_names_are_compared_in_any_order() -> None:
 @pytest.mark.parametrize(
     "text", ["carol", "CN", "=x", "CN=a,b", "CN=a+", "C N=a", r"CN=\zz", "CN=a\\", "CN=#zz", "CN=#0c05"]
 )
-def test_other_texts_are_no_names(text: str) -> None:
+def test_malformed_names_are_rejected(text: str) -> None:
     with pytest.raises(NameSyntaxError):
         parse_name(text)
 
 
 @given(st.text())
-def test_any_text_is_a_name_or_refused(text: str) -> None:
+def test_arbitrary_input_raises_only_syntax_error(text: str) -> None:
     try:
         parse_name(text.replace("\ud800", ""))
     except NameSyntaxError:
@@ -62,6 +62,6 @@ def _escaped(value: str) -> str:
 
 
 @given(st.lists(st.tuples(st.sampled_from(["CN", "O", "OU"]), st.text(max_size=5)), min_size=1, max_size=4))
-def test_escaped_values_come_back_whole(pairs: list[tuple[str, str]]) -> None:
+def test_escaped_values_round_trip(pairs: list[tuple[str, str]]) -> None:
     text = ",".join(f"{kind}={_escaped(value)}" for kind, value in pairs)
     assert parse_name(text) == tuple(frozenset({pair}) for pair in pairs)

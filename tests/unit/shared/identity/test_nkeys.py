@@ -1,4 +1,4 @@
-"""Nkeys are exact: what others wrote is read, and nothing that is damaged passes."""
+"""Nkey test vectors, round trips and corruption detection."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ raw_keys = st.binary(min_size=32, max_size=32)
 
 
 @pytest.mark.parametrize("kind", VECTORS)
-def test_known_seeds_have_their_known_public_keys(kind: KeyKind) -> None:
+def test_key_vectors(kind: KeyKind) -> None:
     seed, public = VECTORS[kind]
     assert nkeys.generate(kind, entropy=RAW) == seed
     assert nkeys.public_key(seed) == public
@@ -57,13 +57,13 @@ def test_known_seeds_have_their_known_public_keys(kind: KeyKind) -> None:
     assert public[0] == kind.letter == seed[1]
 
 
-def test_a_known_signature_is_made_and_verified() -> None:
+def test_signature_vector() -> None:
     signature = nkeys.sign(USER_SEED, SIGNED)
     assert base64.urlsafe_b64encode(signature).rstrip(b"=").decode() == SIGNATURE
     assert nkeys.verify(USER, message=SIGNED, signature=signature)
 
 
-def test_a_signature_proves_one_message_of_one_key() -> None:
+def test_verify_rejects_wrong_message_or_key() -> None:
     signature = nkeys.sign(USER_SEED, SIGNED)
     other = nkeys.public_key(nkeys.generate(KeyKind.USER, entropy=bytes(32)))
     assert not nkeys.verify(USER, message=SIGNED + b"!", signature=signature)
@@ -78,14 +78,14 @@ def test_curve_keys_cannot_sign() -> None:
         nkeys.sign(VECTORS[KeyKind.CURVE][0], SIGNED)
 
 
-def test_a_mistyped_seed_is_noticed() -> None:
+def test_mistyped_seed_fails_checksum() -> None:
     wrong = USER_SEED[:20] + ("A" if USER_SEED[20] != "A" else "B") + USER_SEED[21:]
     for use in (nkeys.decode_seed, nkeys.public_key, lambda seed: nkeys.sign(seed, b"")):
         with pytest.raises(NkeyError, match="checksum"):
             use(wrong)
 
 
-def test_errors_never_repeat_a_seed() -> None:
+def test_errors_omit_seed() -> None:
     with pytest.raises(NkeyError) as caught:
         nkeys.decode_seed(USER_SEED[:-1])
     assert USER_SEED[:10] not in str(caught.value)
@@ -93,22 +93,22 @@ def test_errors_never_repeat_a_seed() -> None:
     assert repr(RAW) not in repr(nkeys.decode_seed(USER_SEED))
 
 
-def test_a_key_of_another_kind_is_refused() -> None:
+def test_wrong_key_kind_is_rejected() -> None:
     assert nkeys.is_public(USER, KeyKind.USER)
     assert not nkeys.is_public(USER, KeyKind.ACCOUNT)
-    with pytest.raises(NkeyError, match="wanted a public account nkey, found one for user"):
+    with pytest.raises(NkeyError, match="expected a public account nkey, got type user"):
         nkeys.decode_public(USER, KeyKind.ACCOUNT)
-    with pytest.raises(NkeyError, match="wanted the seed of a server nkey"):
+    with pytest.raises(NkeyError, match="expected an nkey seed of type server"):
         nkeys.decode_seed(USER_SEED, KeyKind.SERVER)
 
 
 @pytest.mark.parametrize("text", ["", "U", USER.lower(), USER + "A", USER[:-1], USER_SEED, " " + USER[1:], "é" * 56])
-def test_what_is_no_public_key_is_refused(text: str) -> None:
+def test_invalid_public_key_is_rejected(text: str) -> None:
     assert not nkeys.is_public(text)
 
 
 @pytest.mark.parametrize("text", ["", "S", USER_SEED.lower(), USER_SEED + "=", USER, USER + "AA"])
-def test_what_is_no_seed_is_refused(text: str) -> None:
+def test_invalid_seed_is_rejected(text: str) -> None:
     with pytest.raises(NkeyError):
         nkeys.decode_seed(text)
 
@@ -123,20 +123,20 @@ def test_keys_and_seeds_round_trip(kind: KeyKind, raw: bytes) -> None:
 
 
 @given(kinds, raw_keys, st.integers(0, 55), st.sampled_from("ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"))
-def test_one_wrong_character_is_always_noticed(kind: KeyKind, raw: bytes, place: int, char: str) -> None:
+def test_single_character_error_is_detected(kind: KeyKind, raw: bytes, index: int, char: str) -> None:
     public = nkeys.encode_public(nkeys.PublicKey(kind=kind, raw=raw))
-    assert nkeys.is_public(public[:place] + char + public[place + 1 :]) == (public[place] == char)
+    assert nkeys.is_public(public[:index] + char + public[index + 1 :]) == (public[index] == char)
 
 
 @given(st.text(max_size=70))
-def test_any_text_is_read_or_refused_but_nothing_else(text: str) -> None:
+def test_arbitrary_input_does_not_raise(text: str) -> None:
     nkeys.is_public(text)
     nkeys.decode_signature(text)
     assert not nkeys.verify(text, message=b"", signature=bytes(64)) or nkeys.is_public(text)
 
 
 @given(st.binary(min_size=64, max_size=64))
-def test_signatures_come_as_raw_url_or_padded_standard_base64(signature: bytes) -> None:
+def test_signature_encodings(signature: bytes) -> None:
     url, standard = base64.urlsafe_b64encode(signature).decode(), base64.b64encode(signature).decode()
     assert nkeys.decode_signature(url.rstrip("=")) == signature
     assert nkeys.decode_signature(standard) == signature
@@ -145,6 +145,6 @@ def test_signatures_come_as_raw_url_or_padded_standard_base64(signature: bytes) 
         assert nkeys.decode_signature(standard.rstrip("=")) is None
 
 
-def test_entropy_of_another_length_is_refused() -> None:
-    with pytest.raises(NkeyError, match="32 bytes, found 31"):
+def test_wrong_entropy_length_is_rejected() -> None:
+    with pytest.raises(NkeyError, match="32 bytes, got 31"):
         nkeys.generate(KeyKind.SERVER, entropy=bytes(31))

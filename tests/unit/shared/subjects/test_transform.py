@@ -1,4 +1,4 @@
-"""Mappings are judged in nats-server's words, by the same table as in the engine."""
+"""Mapping validation, using the same tables as the engine."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.subjects.transform import find_mapping_fault, find_transform_fault
+from services.shared.subjects.transform import find_mapping_error, find_transform_error
 from tests.kit.subject_tables import table_rows
 
 
 @dataclass(frozen=True)
 class To:
-    """A destination."""
+    """A mapping destination."""
 
     subject: str
     weight: int = 100
     cluster: str = ""
 
 
-@pytest.mark.parametrize(("source", "destination", "fault"), table_rows("mapping_destinations", cells=3))
-def test_a_destination_is_judged_as_recorded(source: str, destination: str, fault: str) -> None:
-    assert (find_transform_fault(source=source, destination=destination) or "") == fault
+@pytest.mark.parametrize(("source", "destination", "error"), table_rows("mapping_destinations", cells=3))
+def test_destination_table(source: str, destination: str, error: str) -> None:
+    assert (find_transform_error(source=source, destination=destination) or "") == error
 
 
 @pytest.mark.parametrize(("source", "destination", "published", "result"), table_rows("mappings", cells=4))
-def test_a_mapping_that_works_has_no_fault(source: str, destination: str, published: str, result: str) -> None:
-    assert find_transform_fault(source=source, destination=destination) is None
+def test_valid_mappings_pass(source: str, destination: str, published: str, result: str) -> None:
+    assert find_transform_error(source=source, destination=destination) is None
 
 
-def test_an_empty_destination_is_refused() -> None:
-    assert find_transform_fault(source="a", destination="") == "invalid mapping destination: invalid transform"
+def test_empty_destination_is_rejected() -> None:
+    assert find_transform_error(source="a", destination="") == "invalid mapping destination: invalid transform"
 
 
-def test_overlong_subjects_are_refused() -> None:
+def test_too_many_tokens_are_rejected() -> None:
     long = ".".join("a" * 256)
-    assert find_transform_fault(source="a", destination=long) is not None
-    assert find_transform_fault(source=long, destination="a") == "invalid subject"
-    assert find_transform_fault(source=long[2:], destination=long[2:]) is None
+    assert find_transform_error(source="a", destination=long) is not None
+    assert find_transform_error(source=long, destination="a") == "invalid subject"
+    assert find_transform_error(source=long[2:], destination=long[2:]) is None
 
 
 @pytest.mark.parametrize(
-    ("source", "destinations", "fault"),
+    ("source", "destinations", "error"),
     [
         ("a", [To("b", 60), To("c", 40)], None),
         ("a", [], None),
@@ -58,12 +58,12 @@ def test_overlong_subjects_are_refused() -> None:
         ("a.*", [To("b.$9", 60), To("c", 60)], "invalid mapping destination: wildcard index out of range in $9: [9]"),
     ],
 )
-def test_a_list_of_destinations_is_judged_in_order(source: str, destinations: list[To], fault: str | None) -> None:
-    assert find_mapping_fault(source=source, destinations=destinations) == fault
+def test_destinations_are_validated_in_order(source: str, destinations: list[To], error: str | None) -> None:
+    assert find_mapping_error(source=source, destinations=destinations) == error
 
 
 @given(st.text(), st.text(alphabet="$b.{}() a-1,*>", max_size=30))
-def test_any_text_gets_a_judgement(source: str, destination: str) -> None:
+def test_arbitrary_input_does_not_raise(source: str, destination: str) -> None:
     for pattern in (source, "a.*", "*.>", "a"):
-        fault = find_transform_fault(source=pattern, destination=destination)
-        assert fault is None or fault
+        error = find_transform_error(source=pattern, destination=destination)
+        assert error is None or error

@@ -1,4 +1,4 @@
-"""The format of log lines, and that no text can forge one."""
+"""Log line formatting, escaping and rate limiting."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,7 +12,7 @@ from services.shared.telemetry.log import (
     Logger,
     OncePerSecond,
     format_line,
-    format_stamp,
+    format_timestamp,
 )
 
 STAMP = "2026/11/24 09:02:45.000042"
@@ -22,45 +22,48 @@ def line(text: str, *, level: Level = "INF", style: LineStyle = LineStyle(pid=7)
     return format_line(level=level, text=text, stamp=STAMP, style=style)
 
 
-def test_a_line_has_pid_time_level_and_text() -> None:
-    assert format_stamp((2026, 11, 24, 9, 2, 45, 0, 0, 0), microsecond=42) == STAMP
+def test_line_format() -> None:
+    assert format_timestamp((2026, 11, 24, 9, 2, 45, 0, 0, 0), microsecond=42) == STAMP
     assert line("Server is ready") == b"[7] 2026/11/24 09:02:45.000042 [INF] Server is ready\n"
 
 
-def test_a_line_without_time_has_no_gap() -> None:
+def test_line_without_timestamp() -> None:
     assert line("x", style=LineStyle(pid=7, logtime=False)) == b"[7] [INF] x\n"
 
 
-def test_colours_wrap_the_level_only() -> None:
+def test_only_level_is_colored() -> None:
     assert (
         line("x", level="WRN", style=LineStyle(pid=7, logtime=False, colours=True)) == b"[7] [\x1b[0;93mWRN\x1b[0m] x\n"
     )
 
 
-def test_a_text_cannot_forge_a_second_line() -> None:
+def test_control_characters_are_escaped() -> None:
     assert line("a\n[7] [INF] forged\r\x1b[2J\t").endswith(b"a\\n[7] [INF] forged\\r\\x1b[2J\t\n")
 
 
 @given(st.text())
-def test_every_text_stays_one_line(text: str) -> None:
+def test_any_message_is_one_line(text: str) -> None:
     encoded = line(text)
     assert encoded.endswith(b"\n")
     assert len(encoded.decode().splitlines()) == 1
 
 
-def test_a_long_text_is_cut() -> None:
+def test_long_message_is_truncated() -> None:
     assert len(line("x" * (LINE_CHARS_MAX * 2))) < LINE_CHARS_MAX + 100
 
 
-def test_a_text_passes_once_a_second() -> None:
+def test_message_is_limited_to_once_per_second() -> None:
     limit = OncePerSecond()
     assert [limit.allow("a", now_ns=at) for at in (0, 1, LIMITED_PERIOD_NS, LIMITED_PERIOD_NS + 1)] == [
-        True, False, True, False,
-    ]  # fmt: skip
+        True,
+        False,
+        True,
+        False,
+    ]
     assert limit.allow("b", now_ns=1)
 
 
-def test_the_memory_for_texts_is_bounded() -> None:
+def test_rate_limiter_is_bounded() -> None:
     limit = OncePerSecond()
     for number in range(LIMITED_TEXTS_MAX + 1):
         assert limit.allow(f"text {number}", now_ns=0)
@@ -68,7 +71,7 @@ def test_the_memory_for_texts_is_bounded() -> None:
     assert not limit.allow(f"text {LIMITED_TEXTS_MAX}", now_ns=0)
 
 
-def test_levels_that_are_off_are_not_emitted() -> None:
+def test_disabled_levels_are_not_emitted() -> None:
     emitted: list[tuple[str, str]] = []
     log = Logger(lambda level, text: emitted.append((level, text)), debug=True)
     log.debug("d")

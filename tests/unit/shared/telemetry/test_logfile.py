@@ -1,4 +1,4 @@
-"""Log files: appended to, rotated, purged, re-opened."""
+"""Log file rotation, purging and write errors."""
 
 from pathlib import Path
 
@@ -7,18 +7,18 @@ from services.shared.telemetry.logfile import LogFile, backup_suffix, surplus_ba
 FIELDS = (2026, 11, 24, 9, 2, 5, 0, 0, 0)
 
 
-def test_a_backup_is_named_by_its_moment() -> None:
+def test_backup_suffix_is_timestamp() -> None:
     assert backup_suffix(FIELDS, nanosecond=42) == "2026.11.24.09.02.05.000000042"
 
 
-def test_the_oldest_backups_are_surplus() -> None:
+def test_oldest_backups_are_purged() -> None:
     names = ["n.log", "n.log.2026.01", "n.log.2025.01", "n.log.2027.01", "n.log.txt", "other.2020"]
-    assert surplus_backups(names, base="n.log", kept_max=2) == ["n.log.2025.01", "n.log.2026.01"]
-    assert surplus_backups(names, base="n.log", kept_max=4) == []
-    assert surplus_backups(names, base="n.log", kept_max=0) == []
+    assert surplus_backups(names, base="n.log", max_files=2) == ["n.log.2025.01", "n.log.2026.01"]
+    assert surplus_backups(names, base="n.log", max_files=4) == []
+    assert surplus_backups(names, base="n.log", max_files=0) == []
 
 
-def test_rotation_moves_the_file_and_starts_another(tmp_path: Path) -> None:
+def test_rotation_starts_new_file(tmp_path: Path) -> None:
     path = tmp_path / "n.log"
     file = LogFile(str(path), rotate_at_bytes=10)
     file.write(b"0123456789")
@@ -32,7 +32,7 @@ def test_rotation_moves_the_file_and_starts_another(tmp_path: Path) -> None:
     assert path.read_bytes() == b"new\n"
 
 
-def test_an_existing_file_counts_towards_the_size(tmp_path: Path) -> None:
+def test_existing_content_counts_toward_limit(tmp_path: Path) -> None:
     path = tmp_path / "n.log"
     path.write_bytes(b"x" * 20)
     file = LogFile(str(path), rotate_at_bytes=10)
@@ -40,7 +40,7 @@ def test_an_existing_file_counts_towards_the_size(tmp_path: Path) -> None:
     file.close()
 
 
-def test_a_failing_disk_costs_lines_not_the_server() -> None:
+def test_write_error_drops_line() -> None:
     file = LogFile("/dev/full")
     file.write(b"x\n")
     assert file.lost_lines == 1

@@ -1,4 +1,4 @@
-"""What the program calls itself."""
+"""Version constants."""
 
 import tomllib
 from pathlib import Path
@@ -8,10 +8,10 @@ from services.shared.telemetry.release import PRODUCT, PRODUCT_VERSION, VERSION_
 PROJECT = Path(__file__).resolve().parents[4] / "pyproject.toml"
 
 
-def test_the_version_is_the_distributions() -> None:
+def test_version_matches_pyproject() -> None:
     project = tomllib.loads(PROJECT.read_text())["project"]
     assert (project["name"], project["version"]) == (PRODUCT, PRODUCT_VERSION)
 
 
-def test_the_version_line_is_the_compatible_servers() -> None:
+def test_version_line_matches_nats_server() -> None:
     assert VERSION_LINE == "nats-server: v2.15.1"

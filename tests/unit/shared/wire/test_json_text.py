@@ -1,4 +1,4 @@
-"""JSON as the server writes it."""
+"""JSON encoding."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.wire.json_text import compact, compact_long, figure
+from services.shared.wire.json_text import encode_json, encode_large_json, json_number
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text() | st.floats(allow_nan=False, allow_infinity=False),
@@ -19,29 +19,29 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_both_ways_to_write_mean_the_value(value: Any) -> None:
+def test_both_encoders_round_trip(value: Any) -> None:
     try:
         json.dumps(value, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        return  # a lone surrogate has no UTF-8
-    assert json.loads(compact(value)) == json.loads(compact_long(value)) == value
+        return  # Lone surrogates cannot be encoded as UTF-8.
+    assert json.loads(encode_json(value)) == json.loads(encode_large_json(value)) == value
 
 
-def test_texts_may_stand_in_html() -> None:
+def test_html_characters_are_escaped() -> None:
     value, text = {"a": "<>&\u2028\u2029µ"}, '{"a":"\\u003c\\u003e\\u0026\\u2028\\u2029µ"}'.encode()
-    assert compact(value) == compact_long(value) == text
+    assert encode_json(value) == encode_large_json(value) == text
 
 
-def test_what_is_no_text_is_written_all_the_same() -> None:
-    assert compact_long({"name": "a\ud800"}) == compact({"name": "a\ud800"}) == b'{"name":"a?"}'
+def test_lone_surrogate_is_replaced() -> None:
+    assert encode_large_json({"name": "a\ud800"}) == encode_json({"name": "a\ud800"}) == b'{"name":"a?"}'
 
 
 @pytest.mark.parametrize(("value", "text"), [(2.0, b"2"), (0.5, b"0.5"), (-0.25, b"-0.25")])
-def test_figures_are_as_short_as_they_can_be(value: float, text: bytes) -> None:
-    assert compact(figure(value)) == text
+def test_whole_floats_have_no_fraction(value: float, text: bytes) -> None:
+    assert encode_json(json_number(value)) == text
 
 
-@pytest.mark.parametrize("write", [compact, compact_long])
-def test_what_is_no_json_is_refused(write: Callable[[object], bytes]) -> None:
+@pytest.mark.parametrize("write", [encode_json, encode_large_json])
+def test_unsupported_type_raises(write: Callable[[object], bytes]) -> None:
     with pytest.raises(TypeError):
         write({"a": object()})

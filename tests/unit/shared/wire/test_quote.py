@@ -1,4 +1,4 @@
-"""Quoted text is Go's `%q`; the engine's test holds the same examples."""
+"""Go-style `%q` quoting. The engine is tested with the same examples."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from services.shared.wire.quote import quote
         ("", '""'),
     ],
 )
-def test_quoting_is_that_of_the_reference(text: str | bytes, quoted: str) -> None:
+def test_quote_matches_go(text: str | bytes, quoted: str) -> None:
     assert quote(text) == quoted
 
 
 @given(st.binary())
-def test_quoted_bytes_never_break_a_line(text: bytes) -> None:
+def test_quoted_bytes_are_printable(text: bytes) -> None:
     quoted = quote(text)
     assert quoted.isprintable()
-    assert quoted.encode()  # no surrogate is left
+    assert quoted.encode()  # Raises if a surrogate remains.

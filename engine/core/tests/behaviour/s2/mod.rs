@@ -1,5 +1,5 @@
-//! S2 from outside: rules of the stream, properties, and what a real server wrote.
+//! S2 tests: framing rules, properties and streams captured from nats-server.
 
+mod framing;
+mod nats_server;
 mod properties;
-mod real_server;
-mod rules;

@@ -1,0 +1,12 @@
+//! Subject matching for one account.
+//!
+//! `Sublist` holds the subscriptions. `MatchCache` caches the receivers of each published subject until interest
+//! changes.
+
+mod cache;
+mod index;
+mod trie;
+
+pub use cache::{MatchCache, MatchResult, PeerTarget, QueueGroup, RemoteMembers, Target};
+pub use index::{Position, Sublist};
+pub use trie::WildcardTrie;

@@ -1,0 +1,329 @@
+//! A router and a jetstream_node joined by their role link.
+
+use std::collections::BTreeSet;
+
+use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions, Traffic};
+use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::event::Event;
+use natsfleet_core::stream_input::{
+    records, Capacity, INBOX_GONE, INTEREST, PACKET_RESERVE_BYTES, PUBLISH, UNDELIVERED,
+};
+use natsfleet_core::stream_output::{push_probe, MessageWriter};
+
+const CAPACITY: Capacity = Capacity { bytes: PACKET_RESERVE_BYTES + (1 << 20), publishes: 1000 };
+const GROUP: u32 = 9;
+const STORE: u64 = (GROUP << 4 | PUBLISH) as u64;
+const WATCH: u64 = (GROUP as u64) << 32 | 7;
+const ACK: &str = "$JS.ACK.S.C.1.1.1.1.0";
+const CONTROL_PLANE: u64 = (1 << 40) + 3;
+
+#[derive(Debug, Default, PartialEq)]
+struct OwnedRecord {
+    tag: u32,
+    subject: String,
+    reply: String,
+    headers: String,
+    payload: Vec<u8>,
+}
+
+struct Node {
+    router: Engine,
+    jetstream: Engine,
+    to_jetstream: u32,
+    to_router: u32,
+    client: u32,
+}
+
+fn engine() -> Engine {
+    let mut engine = Engine::new(Settings { routes: true, ..Settings::default() }, 1);
+    engine.install_account(0, None);
+    engine.register_account(0, b"A", false, Some(0));
+    engine
+}
+
+fn open(engine: &mut Engine, cid: u64, kind: ConnKind) -> u32 {
+    let options = ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: true };
+    engine.open(Admission { cid, options, kind, payload_max: 1 << 20, ..Admission::default() }, 1)
+}
+
+fn output(engine: &mut Engine, slot: u32, input: &[u8]) -> String {
+    let mut output = Vec::new();
+    engine.conn(slot).unwrap().out().chunks(input, |chunk| {
+        output.extend_from_slice(chunk);
+        true
+    });
+    engine.record_written(slot, output.len());
+    engine.flushed(slot, input, 3);
+    String::from_utf8(output).unwrap()
+}
+
+impl Node {
+    fn new() -> Self {
+        let (mut router, mut jetstream) = (engine(), engine());
+        jetstream.open_streams(CAPACITY);
+        let to_jetstream = open(&mut router, 1, ConnKind::JetStream);
+        let to_router = open(&mut jetstream, 1, ConnKind::Router);
+        let client = open(&mut router, 5, ConnKind::Client);
+        Self { router, jetstream, to_jetstream, to_router, client }
+    }
+
+    /// Moves bytes over the link until both ends are quiet.
+    fn run_until_idle(&mut self) {
+        loop {
+            let up = output(&mut self.jetstream, self.to_router, &[]);
+            self.router.feed(self.to_jetstream, up.as_bytes(), 0, 2);
+            let down = output(&mut self.router, self.to_jetstream, up.as_bytes());
+            self.jetstream.feed(self.to_router, down.as_bytes(), 0, 2);
+            if up.is_empty() && down.is_empty() {
+                return;
+            }
+        }
+    }
+
+    fn feed(&mut self, slot: u32, text: &str) {
+        self.run_until_idle();
+        self.router.feed(slot, text.as_bytes(), 0, 2);
+    }
+
+    fn client_send(&mut self, text: &str) {
+        self.feed(self.client, text);
+    }
+
+    fn output(&mut self, slot: u32) -> String {
+        self.run_until_idle();
+        output(&mut self.router, slot, &[])
+    }
+
+    fn subscribe(&mut self, subject: &str, tag: u64) {
+        assert!(self.jetstream.subscribe_streams(0, subject.as_bytes(), None, tag));
+    }
+
+    fn send(&mut self, subject: &str, reply: &str, watch: u64) {
+        let mut sent = Vec::new();
+        {
+            let mut writer = MessageWriter::begin(&mut sent, 0, watch);
+            writer.subject(|out| out.extend_from_slice(subject.as_bytes()));
+            writer.reply(|out| out.extend_from_slice(reply.as_bytes()));
+            writer.payload(|out| out.extend_from_slice(b"ok"));
+        }
+        self.jetstream.publish_streams(&sent, 3);
+    }
+
+    fn deliver(&mut self, subject: &str, watch: u64) {
+        self.send(subject, &format!("{ACK}@stored"), watch);
+    }
+
+    fn take_records(&mut self) -> Vec<OwnedRecord> {
+        self.run_until_idle();
+        let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
+        let Some((bytes, _)) = self.jetstream.take_intake(&mut Vec::new(), CAPACITY, 3) else { return Vec::new() };
+        let taken = records(&bytes).map(|r| OwnedRecord {
+            tag: r.tag,
+            subject: text(r.subject),
+            reply: text(r.reply),
+            headers: text(r.headers),
+            payload: r.payload.to_vec(),
+        });
+        taken.collect()
+    }
+
+    fn api_requests(&mut self) -> usize {
+        self.run_until_idle();
+        let events = std::iter::from_fn(|| self.jetstream.events().pop());
+        events.filter(|event| matches!(event, Event::Deliver { tag: CONTROL_PLANE, .. })).count()
+    }
+
+    fn interest(&mut self) -> Option<bool> {
+        let taken = self.take_records();
+        assert!(taken.len() <= 1 && taken.iter().all(|record| record.tag == GROUP << 4 | INTEREST), "{taken:?}");
+        taken.first().map(|record| record.payload.ends_with(&[1]))
+    }
+}
+
+#[test]
+fn streams_receive_subscribed_subjects() {
+    let mut node = Node::new();
+    node.subscribe("orders.*", STORE);
+    node.subscribe("other", STORE);
+    let block = "NATS/1.0\r\nA: b\r\n\r\n";
+    node.client_send("PUB orders.new r 2\r\nhi\r\nPUB unrelated 2\r\nhi\r\n");
+    node.client_send(&format!("HPUB other {} {}\r\n{block}x\r\n", block.len(), block.len() + 1));
+    let tag = GROUP << 4;
+    let expected = [
+        OwnedRecord {
+            tag,
+            subject: "orders.new".into(),
+            reply: "r".into(),
+            payload: b"hi".into(),
+            ..OwnedRecord::default()
+        },
+        OwnedRecord {
+            tag,
+            subject: "other".into(),
+            headers: block.into(),
+            payload: b"x".into(),
+            ..OwnedRecord::default()
+        },
+    ];
+    assert_eq!(node.take_records(), expected);
+    node.jetstream.unsubscribe_streams(0, b"orders.*", STORE);
+    node.client_send("PUB orders.new 2\r\nhi\r\n");
+    assert_eq!(node.take_records(), []);
+}
+
+#[test]
+fn acks_reach_their_streams() {
+    let mut node = Node::new();
+    let other = open(&mut node.router, 6, ConnKind::Client);
+    node.subscribe("$JS.ACK.A.>", 1 << 4 | 1);
+    node.subscribe("$JS.ACK.B.>", 2 << 4 | 1);
+    for _ in 0..2 {
+        node.client_send("PUB $JS.ACK.A.c.1 4\r\n+WPI\r\n");
+        node.feed(other, "PUB $JS.ACK.B.c.1 4\r\n+WPI\r\n");
+    }
+    let received: Vec<_> = node.take_records().into_iter().map(|taken| (taken.tag >> 4, taken.subject)).collect();
+    let [a, b] = [(1, "$JS.ACK.A.c.1".to_owned()), (2, "$JS.ACK.B.c.1".to_owned())];
+    assert_eq!(received, [a.clone(), b.clone(), a, b]);
+}
+
+#[test]
+fn clients_reach_the_api_and_stream_output_does_not() {
+    let mut node = Node::new();
+    node.subscribe("$JS.API.STREAM.DELETE.*", CONTROL_PLANE);
+    node.deliver("$JS.API.STREAM.DELETE.S", WATCH);
+    node.send("$JS.API.STREAM.DELETE.S", "", 0);
+    assert_eq!(node.api_requests(), 0);
+    node.client_send("PUB $JS.API.STREAM.DELETE.S r 0\r\n\r\n");
+    assert_eq!(node.api_requests(), 1);
+}
+
+#[test]
+fn stream_subjects_are_local_interest_for_routes_and_leafnodes() {
+    let mut node = Node::new();
+    let route = open(&mut node.router, 9, ConnKind::Route);
+    let leaf = open(&mut node.router, 10, ConnKind::LeafSpoke);
+    node.output(leaf);
+    node.subscribe("orders.*", STORE);
+    assert_eq!(node.output(route), "RS+ A orders.*\r\n");
+    assert_eq!(node.output(leaf), "LS+ orders.*\r\n");
+}
+
+#[test]
+fn draining_subscription_receives_in_flight_messages() {
+    let mut node = Node::new();
+    let route = open(&mut node.router, 7, ConnKind::Route);
+    node.subscribe("orders.*", STORE);
+    node.output(route);
+    node.jetstream.drain_stream_subscription(0, b"orders.*", STORE);
+    assert_eq!(node.output(route), "RS- A orders.*\r\n");
+    node.feed(route, "RMSG A orders.new 2\r\nhi\r\n");
+    assert_eq!(node.take_records().len(), 1);
+    node.subscribe("orders.*", STORE);
+    assert_eq!(node.output(route), "RS+ A orders.*\r\n");
+    node.jetstream.drain_stream_subscription(0, b"orders.*", STORE);
+    node.output(route);
+    node.jetstream.unsubscribe_streams(0, b"orders.*", STORE);
+    assert_eq!(node.output(route), "");
+    node.feed(route, "RMSG A orders.new 2\r\nhi\r\n");
+    assert_eq!(node.take_records(), []);
+}
+
+#[test]
+fn delivery_without_receiver_is_reported() {
+    let mut node = Node::new();
+    node.client_send("SUB inbox 1\r\n");
+    node.deliver("inbox", WATCH);
+    node.send("gone", "", 0);
+    node.deliver("gone", WATCH + 1);
+    assert_eq!(node.output(node.client), format!("MSG stored 1 {ACK} 2\r\nok\r\n"));
+    let payload = (WATCH + 1).to_le_bytes().into();
+    assert_eq!(node.take_records(), [OwnedRecord { tag: GROUP << 4 | UNDELIVERED, payload, ..OwnedRecord::default() }]);
+}
+
+#[test]
+fn stream_stores_output_of_local_stream() {
+    let mut node = Node::new();
+    node.subscribe("kept", STORE);
+    node.send("kept", "", 0);
+    assert_eq!(node.take_records().len(), 1);
+}
+
+#[test]
+fn probe_reports_lost_inbox_immediately() {
+    let mut node = Node::new();
+    node.client_send("SUB inbox 1\r\n");
+    let mut sent = Vec::new();
+    push_probe(&mut sent, 0, WATCH, b"inbox");
+    node.jetstream.publish_streams(&sent, 3);
+    assert_eq!(node.take_records(), []);
+    node.client_send("UNSUB 1\r\n");
+    let (tag, payload) = (GROUP << 4 | INBOX_GONE, WATCH.to_le_bytes().into());
+    assert_eq!(node.take_records(), [OwnedRecord { tag, subject: "inbox".into(), payload, ..OwnedRecord::default() }]);
+}
+
+#[test]
+fn watch_reports_literal_queue_interest() {
+    let mut node = Node::new();
+    node.jetstream.watch_interest(0, b"deliver", Some(b"workers"), WATCH);
+    assert_eq!(node.interest(), Some(false));
+    node.client_send("SUB deliver 1\r\nSUB * workers 3\r\n");
+    assert_eq!(node.interest(), None);
+    node.client_send("SUB deliver workers 2\r\n");
+    assert_eq!(node.interest(), Some(true));
+    node.client_send("UNSUB 2\r\n");
+    assert_eq!(node.interest(), Some(false));
+    node.jetstream.unwatch_interest(WATCH);
+    node.client_send("SUB deliver workers 2\r\n");
+    assert_eq!(node.interest(), None);
+}
+
+#[test]
+fn publish_over_buffer_limit_gets_429() {
+    let mut node = Node::new();
+    node.jetstream.open_streams(Capacity { bytes: 100, publishes: 9 });
+    node.subscribe("kept", STORE);
+    node.client_send(&format!("SUB r 1\r\nPUB kept r 200\r\n{}\r\n", "x".repeat(200)));
+    assert_eq!(node.take_records(), []);
+    assert!(node.output(node.client).contains("429 Too Many Requests"));
+}
+
+#[test]
+fn only_publishers_of_a_throttled_stream_are_charged() {
+    let mut node = Node::new();
+    node.subscribe("slow", STORE);
+    node.subscribe("fast", 1 << 4);
+    node.jetstream.throttle_streams(&BTreeSet::from([GROUP]));
+    node.client_send("PUB fast 2\r\nhi\r\n");
+    assert_eq!(node.router.take_throttled().bytes, 0);
+    node.client_send("PUB slow 2\r\nhi\r\n");
+    assert_ne!(node.router.take_throttled().bytes, 0);
+    node.jetstream.throttle_streams(&BTreeSet::new());
+    node.client_send("PUB slow 2\r\nhi\r\n");
+    assert_eq!(node.router.take_throttled().bytes, 0);
+    assert_eq!(node.take_records().len(), 3);
+}
+
+#[test]
+fn unusable_subjects_leave_the_link_open_and_stay_off_routes() {
+    let mut node = Node::new();
+    let route = open(&mut node.router, 7, ConnKind::Route);
+    node.feed(route, "RS+ A *\r\n");
+    let long = "x".repeat(100_000);
+    node.subscribe(&long, STORE);
+    for subject in [long.as_str(), "a b", "a 0\r\n\r\nRMSG A b", "", "fine"] {
+        node.send(subject, "", 0);
+    }
+    assert_eq!(node.output(route), "RMSG A fine 2\r\nok\r\n");
+}
+
+#[test]
+fn link_traffic_is_not_counted_as_server_traffic() {
+    let mut node = Node::new();
+    node.subscribe("stored", STORE);
+    node.client_send("SUB answers 1\r\nPUB stored 5\r\n12345\r\n");
+    node.send("answers", "", 0);
+    node.run_until_idle();
+    let counted = Traffic { in_msgs: 1, in_bytes: 5, out_msgs: 1, out_bytes: 2 };
+    assert_eq!((node.router.totals().traffic, node.router.totals().routed), (counted, Traffic::default()));
+    assert_eq!(node.router.account_views()[0].traffic, counted);
+}

@@ -1,0 +1,7 @@
+//! WebSocket codec tests: framing rules, properties and comparison with an independent implementation.
+
+mod compression;
+mod framing;
+mod output;
+mod peer;
+mod properties;

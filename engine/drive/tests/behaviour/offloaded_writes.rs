@@ -1,0 +1,134 @@
+//! Output written by the I/O pool arrives complete and in order, regardless of receiver behaviour.
+
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::engine::Settings;
+use natsfleet_drive::Forwarder;
+
+const PAIRS: u64 = 6;
+const BYTES: usize = 24 << 20;
+const DEADLINE: Duration = Duration::from_secs(60);
+
+fn adopt(forwarder: &Forwarder, cid: u64) -> UnixStream {
+    let (ours, theirs) = UnixStream::pair().unwrap();
+    theirs.set_nonblocking(true).unwrap();
+    ours.set_read_timeout(Some(DEADLINE)).unwrap();
+    ours.set_write_timeout(Some(DEADLINE)).unwrap();
+    let options = ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: true };
+    let admission = Admission { cid, options, ..Admission::default() };
+    forwarder.submit(move |run| run.adopt(theirs.into(), None, admission, b"", Vec::new()));
+    ours
+}
+
+/// Cycles through small (copied) and large (borrowed) payload sizes, starting at `seed`.
+fn sizes(seed: usize) -> impl Iterator<Item = usize> {
+    let all = [16, 128, 5000, 1024, 90, 70_000, 0, 300_000, 128, 128];
+    (seed..).map(move |at| all[at % all.len()])
+}
+
+fn payload(number: usize, size: usize) -> Vec<u8> {
+    (0..size).map(|at| (at / 251 + at + number) as u8).collect()
+}
+
+/// Returns the bytes that a pair's publisher sends and its subscriber expects.
+fn traffic(pair: u64) -> (Vec<u8>, Vec<u8>) {
+    let (mut sent, mut expected) = (Vec::new(), Vec::new());
+    for (number, size) in sizes(pair as usize).enumerate() {
+        if sent.len() >= BYTES {
+            break;
+        }
+        let payload = payload(number, size);
+        for (into, line) in
+            [(&mut sent, format!("PUB p.{pair} {size}\r\n")), (&mut expected, format!("MSG p.{pair} 1 {size}\r\n"))]
+        {
+            into.extend_from_slice(line.as_bytes());
+            into.extend_from_slice(&payload);
+            into.extend_from_slice(b"\r\n");
+        }
+    }
+    (sent, expected)
+}
+
+/// The read behaviour of a receiver.
+#[derive(Clone, Copy, Debug)]
+enum Reader {
+    Fast,
+    SmallReads,
+    Disconnects,
+    Stalled,
+}
+
+fn receive(mut stream: UnixStream, reader: Reader, expected: &[u8]) {
+    let chunk = if matches!(reader, Reader::SmallReads) { 3000 } else { 1 << 20 };
+    let goal = if matches!(reader, Reader::Disconnects) { expected.len() / 3 } else { expected.len() };
+    let (mut buffer, mut at) = (vec![0; chunk], 0);
+    while at < goal {
+        let count = stream.read(&mut buffer).unwrap();
+        assert!(count > 0, "{reader:?} was disconnected after {at} bytes");
+        assert!(expected[at..].starts_with(&buffer[..count]), "{reader:?}: bytes differ after {at}");
+        at += count;
+    }
+}
+
+fn run(writers: usize) {
+    let settings = Settings { pending_max: 8 << 20, ..Settings::default() };
+    let forwarder = Forwarder::start(settings, 7, writers).unwrap();
+    forwarder.submit(|run| run.engine().install_account(0, None));
+    let mut threads = Vec::new();
+    let mut held = Vec::new();
+    for pair in 0..PAIRS {
+        let (sent, expected) = traffic(pair);
+        let reader =
+            [Reader::Fast, Reader::Fast, Reader::SmallReads, Reader::Disconnects, Reader::Stalled][pair as usize % 5];
+        let mut receiver = adopt(&forwarder, 100 + pair);
+        receiver.write_all(format!("SUB p.{pair} 1\r\nPING\r\n").as_bytes()).unwrap();
+        let mut pong = [0; 6];
+        receiver.read_exact(&mut pong).unwrap();
+        let mut sender = adopt(&forwarder, 200 + pair);
+        if matches!(reader, Reader::Stalled) {
+            held.push(receiver);
+        } else {
+            threads.push(thread::spawn(move || receive(receiver, reader, &expected)));
+        }
+        threads.push(thread::spawn(move || {
+            for chunk in sent.chunks(100_000) {
+                sender.write_all(chunk).unwrap();
+            }
+            sender.write_all(b"PING\r\n").unwrap();
+            sender.read_exact(&mut [0; 6]).unwrap();
+        }));
+    }
+    for thread in threads {
+        thread.join().unwrap();
+    }
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        // Wait until all connections have closed. Exactly one was a slow consumer.
+        let totals = forwarder.call(|run| run.engine().totals()).unwrap();
+        if totals.conns == 0 {
+            assert_eq!(totals.slow_consumers, 1);
+            assert_eq!(totals.backlog_bytes, 0);
+            break;
+        }
+        assert!(Instant::now() < deadline, "{} connections are left", totals.conns);
+    }
+}
+
+#[test]
+fn without_io_threads() {
+    run(0);
+}
+
+#[test]
+fn with_one_io_thread() {
+    run(1);
+}
+
+#[test]
+fn with_three_io_threads() {
+    run(3);
+}

@@ -1,0 +1,168 @@
+//! Simulated block storage that loses unsynced data and tears writes.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use natsfleet_streams::store::{BlockStorage, FileName, StorageError};
+
+use crate::rng::SimRng;
+
+/// Unit of atomic disk writes.
+const SECTOR: usize = 512;
+
+#[derive(Debug, Clone, Default)]
+struct File {
+    /// Contents as the process sees them.
+    cached: Vec<u8>,
+    /// Durable contents; `None` if even the directory entry may be lost.
+    disk: Option<Vec<u8>>,
+}
+
+impl File {
+    /// Persists none, some or all of the unsynced data. Returns false if the file is lost.
+    fn lose_power(&mut self, rng: &mut SimRng) -> bool {
+        let before = match self.disk.take() {
+            Some(before) => before,
+            None if rng.percent(50) => return false,
+            None => Vec::new(),
+        };
+        if before != self.cached {
+            let (mode, length) = (rng.below(3), self.cached.len());
+            let kept =
+                if mode == 1 { length } else { before.len() + rng.below(length.saturating_sub(before.len()) + 1) };
+            let mut after = before;
+            after.resize(kept.max(after.len()), 0);
+            for (to, from) in after.chunks_mut(SECTOR).zip(self.cached.chunks(SECTOR)) {
+                if mode == 1 || mode == 2 && rng.percent(50) {
+                    let both = to.len().min(from.len());
+                    to[..both].copy_from_slice(&from[..both]);
+                }
+            }
+            self.cached = after;
+        }
+        self.disk = Some(self.cached.clone());
+        true
+    }
+}
+
+#[derive(Debug, Default)]
+struct Files {
+    files: BTreeMap<FileName, File>,
+    /// Removed files that may reappear until the next sync.
+    removed: Vec<(FileName, File)>,
+    /// Calls left before all operations fail, simulating a crash.
+    calls_until_crash: Option<usize>,
+}
+
+impl Files {
+    fn check(&mut self) -> Result<(), StorageError> {
+        match &mut self.calls_until_crash {
+            Some(0) => return Err(StorageError::Failed("simulated crash".into())),
+            Some(calls) => *calls -= 1,
+            None => {}
+        }
+        Ok(())
+    }
+}
+
+/// Block storage with fault injection. Clones share the same files.
+#[derive(Debug, Clone, Default)]
+pub struct FaultyBlocks(Rc<RefCell<Files>>);
+
+impl FaultyBlocks {
+    /// Makes all modifications fail after `calls` more calls.
+    pub fn crash_after(&self, calls: usize) {
+        self.0.borrow_mut().calls_until_crash = Some(calls);
+    }
+
+    /// Clears the simulated crash on restart.
+    pub fn clear_crash(&self) {
+        self.0.borrow_mut().calls_until_crash = None;
+    }
+
+    /// Simulates a power failure.
+    pub fn lose_power(&self, rng: &mut SimRng) {
+        let files = &mut *self.0.borrow_mut();
+        files.files.retain(|_, file| file.lose_power(rng));
+        for (name, mut file) in std::mem::take(&mut files.removed) {
+            if rng.percent(30) && file.lose_power(rng) {
+                files.files.entry(name).or_insert(file);
+            }
+        }
+    }
+
+    /// Flips a bit or zeroes a sector in a random file. Returns false if there is no data.
+    pub fn corrupt(&self, rng: &mut SimRng) -> bool {
+        let files = &mut *self.0.borrow_mut();
+        let mut written: Vec<&mut File> = files.files.values_mut().filter(|file| !file.cached.is_empty()).collect();
+        if written.is_empty() {
+            return false;
+        }
+        let index = rng.below(written.len());
+        let file = &mut written[index];
+        let at = rng.below(file.cached.len());
+        if rng.percent(50) {
+            file.cached[at] ^= 1 << rng.below(8);
+        } else {
+            let from = at / SECTOR * SECTOR;
+            let to = (from + SECTOR).min(file.cached.len());
+            file.cached[from..to].fill(0);
+        }
+        file.disk = Some(file.cached.clone());
+        true
+    }
+}
+
+impl BlockStorage for FaultyBlocks {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        let files = &mut *self.0.borrow_mut();
+        let fault = files.check();
+        // A failed write may be partially applied.
+        let bytes = if fault.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
+        let (file, from) = (files.files.entry(name).or_default(), offset as usize);
+        if file.cached.len() < from {
+            return Err(StorageError::Failed("write would leave a hole in the file".into()));
+        }
+        let end = from + bytes.len();
+        file.cached.resize(end.max(file.cached.len()), 0);
+        file.cached[from..end].copy_from_slice(bytes);
+        fault
+    }
+
+    fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
+        let files = self.0.borrow();
+        let file = files.files.get(&name).ok_or(StorageError::Missing)?;
+        let from = offset as usize;
+        buffer.copy_from_slice(file.cached.get(from..from + buffer.len()).ok_or(StorageError::Missing)?);
+        Ok(())
+    }
+
+    fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
+        let files = &mut *self.0.borrow_mut();
+        files.check()?;
+        let file = files.files.get_mut(&name).ok_or(StorageError::Missing)?;
+        file.disk = Some(file.cached.clone());
+        files.removed.clear();
+        Ok(())
+    }
+
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
+        let files = &mut *self.0.borrow_mut();
+        files.check()?;
+        files.files.insert(name, File { cached: bytes.to_vec(), disk: Some(bytes.to_vec()) });
+        files.removed.clear();
+        Ok(())
+    }
+
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
+        let files = &mut *self.0.borrow_mut();
+        files.check()?;
+        files.removed.extend(files.files.remove(&name).map(|file| (name, file)));
+        Ok(())
+    }
+
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
+        Ok(self.0.borrow().files.iter().map(|(name, file)| (*name, file.cached.len() as u64)).collect())
+    }
+}

@@ -1,0 +1,193 @@
+//! A simulated WAL disk that loses unsynced data, tears writes and returns stale chunks.
+
+use std::collections::BTreeMap;
+
+use natsfleet_streams::wal::{FileError, WalFiles};
+
+use crate::rng::SimRng;
+
+const CHUNK: usize = 4096;
+/// Unit of atomic disk writes.
+const SECTOR: usize = 512;
+
+/// A chunk's current and previous durable contents.
+#[derive(Debug, Clone)]
+struct Chunk {
+    current: Vec<u8>,
+    previous: Vec<u8>,
+    synced_ns: u64,
+}
+
+#[derive(Debug, Clone)]
+struct File {
+    /// Contents as the process sees them.
+    cached: Vec<u8>,
+    disk: Vec<Chunk>,
+    /// Chunks that were written since the last sync.
+    dirty: Vec<usize>,
+}
+
+impl File {
+    fn new(content: Vec<u8>, now_ns: u64) -> Self {
+        let chunk = |bytes: &[u8]| Chunk { current: bytes.to_vec(), previous: bytes.to_vec(), synced_ns: now_ns };
+        Self { disk: content.chunks(CHUNK).map(chunk).collect(), cached: content, dirty: Vec::new() }
+    }
+
+    fn drop_cache(&mut self) {
+        self.dirty.clear();
+        self.cached = self.disk.iter().map(|chunk| chunk.current.as_slice()).collect::<Vec<_>>().concat();
+    }
+}
+
+/// One node's disk.
+#[derive(Debug, Clone, Default)]
+pub struct Disk {
+    files: BTreeMap<u64, File>,
+    /// Removed files, which may reappear or be recycled with their old contents.
+    removed: Vec<(u64, File)>,
+    pub now_ns: u64,
+    /// Every call fails with this.
+    pub fault: Option<FileError>,
+    /// Calls left before all operations fail, simulating a crash.
+    pub calls_until_crash: Option<usize>,
+    /// Number of quarantined segments.
+    pub quarantined: usize,
+}
+
+impl Disk {
+    /// Returns a copy of the disk with all unsynced data lost.
+    pub fn after_power_failure(&self) -> Self {
+        let mut disk = self.clone();
+        disk.files.values_mut().for_each(File::drop_cache);
+        (disk.fault, disk.calls_until_crash) = (None, None);
+        disk
+    }
+
+    /// Simulates a power failure: none, some or all sectors of each dirty chunk are persisted.
+    pub fn lose_power(&mut self, rng: &mut SimRng) {
+        for file in self.files.values_mut() {
+            for at in std::mem::take(&mut file.dirty) {
+                let new = &file.cached[at * CHUNK..((at + 1) * CHUNK).min(file.cached.len())];
+                let mode = rng.below(3);
+                for (to, from) in file.disk[at].current.chunks_mut(SECTOR).zip(new.chunks(SECTOR)) {
+                    if mode == 1 || mode == 2 && rng.percent(50) {
+                        to.copy_from_slice(from);
+                    }
+                }
+            }
+            file.drop_cache();
+        }
+        if rng.percent(20) {
+            // A removal that had not reached the disk.
+            if let Some((number, mut file)) = self.removed.pop() {
+                file.drop_cache();
+                self.files.entry(number).or_insert(file);
+            }
+        }
+        (self.fault, self.calls_until_crash) = (None, None);
+    }
+
+    /// Flips a bit in a chunk older than `age_ns`, or reverts the chunk. The change is visible once the cache is
+    /// dropped (see `lose_power`). Returns false if there is no such chunk.
+    pub fn corrupt(&mut self, rng: &mut SimRng, age_ns: u64) -> bool {
+        let now_ns = self.now_ns;
+        let mut old: Vec<&mut Chunk> = self.files.values_mut().flat_map(|file| &mut file.disk).collect();
+        old.retain(|chunk| chunk.synced_ns + age_ns < now_ns && chunk.current != chunk.previous);
+        if old.is_empty() {
+            return false;
+        }
+        let at = rng.below(old.len());
+        if rng.percent(50) {
+            old[at].current = old[at].previous.clone();
+        } else {
+            let bit = rng.below(old[at].current.len() * 8);
+            old[at].current[bit / 8] ^= 1 << (bit % 8);
+        }
+        true
+    }
+
+    fn check(&mut self) -> Result<(), FileError> {
+        if let Some(calls) = &mut self.calls_until_crash {
+            if *calls == 0 {
+                return Err(FileError::Other("simulated crash".into()));
+            }
+            *calls -= 1;
+        }
+        self.fault.clone().map_or(Ok(()), Err)
+    }
+}
+
+impl WalFiles for Disk {
+    fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError> {
+        self.check()?;
+        // Every second segment recycles a removed file.
+        let recycled = if segment % 2 == 0 { self.removed.pop() } else { None };
+        let mut content = recycled.map_or_else(Vec::new, |(_, file)| file.cached);
+        content.resize((bytes as usize).next_multiple_of(CHUNK), 0);
+        self.files.insert(segment, File::new(content, self.now_ns));
+        Ok(())
+    }
+
+    fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+        let fault = self.check();
+        let file = self.files.get_mut(&segment).ok_or(FileError::Other("no such file".into()))?;
+        let from = offset as usize;
+        // A failed write may be partially applied.
+        let written = if fault.is_ok() { bytes.len() } else { bytes.len() / 2 };
+        let to = file
+            .cached
+            .get_mut(from..from + written)
+            .ok_or(FileError::Other("write past the end of the segment".into()))?;
+        to.copy_from_slice(&bytes[..written]);
+        for at in from / CHUNK..(from + written).div_ceil(CHUNK) {
+            if !file.dirty.contains(&at) {
+                file.dirty.push(at);
+            }
+        }
+        fault
+    }
+
+    fn sync(&mut self, segment: u64) -> Result<(), FileError> {
+        self.check()?;
+        let file = self.files.get_mut(&segment).ok_or(FileError::Other("no such file".into()))?;
+        for at in std::mem::take(&mut file.dirty) {
+            let new = file.cached[at * CHUNK..((at + 1) * CHUNK).min(file.cached.len())].to_vec();
+            let previous = std::mem::replace(&mut file.disk[at].current, new);
+            (file.disk[at].previous, file.disk[at].synced_ns) = (previous, self.now_ns);
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {
+        let file = self.files.get(&segment).ok_or(FileError::Other("no such file".into()))?;
+        let from = file.cached.get(offset as usize..).unwrap_or_default();
+        let read = from.len().min(buffer.len());
+        buffer[..read].copy_from_slice(&from[..read]);
+        Ok(read)
+    }
+
+    fn close(&mut self, segment: u64, bytes: u64) {
+        if let Some(file) = self.files.get_mut(&segment) {
+            let chunks = (bytes as usize).div_ceil(CHUNK);
+            file.cached.truncate(chunks * CHUNK);
+            file.disk.truncate(chunks);
+            file.dirty.retain(|at| *at < chunks);
+        }
+    }
+
+    fn remove(&mut self, segment: u64) {
+        self.removed.extend(self.files.remove(&segment).map(|file| (segment, file)));
+        if self.removed.len() > 3 {
+            self.removed.remove(0);
+        }
+    }
+
+    fn quarantine(&mut self, segment: u64, _reason: &str) {
+        self.files.remove(&segment);
+        self.quarantined += 1;
+    }
+
+    fn list(&mut self) -> Result<Vec<u64>, FileError> {
+        Ok(self.files.keys().copied().collect())
+    }
+}

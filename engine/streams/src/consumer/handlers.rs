@@ -1,0 +1,343 @@
+//! Handlers for pull requests, acks, flow control responses and interest changes.
+
+use serde_json::json;
+
+use super::ack::{AckKind, AckSubject};
+use super::config::AckPolicy;
+use super::pending::{PendingEntry, PARKED};
+use super::pull::{PullRequest, NEVER};
+use super::recent::DeliveryRef;
+use super::{status, Consumer, ConsumerContext, LeaderState};
+use crate::entry::{push_record, InboundMessage, Reader, RecordKind};
+use crate::store::BlockStorage;
+use crate::stream::headers::fields;
+use crate::stream::{Address, Effects};
+
+/// How long a push consumer pauses after a delivery had no subscriber, so that the interest update can arrive.
+const NO_INTEREST_BACKOFF_NS: i64 = 50_000_000;
+
+/// Why a message is no longer pending.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum AckOutcome {
+    /// Acknowledged or terminated.
+    Acked = 0,
+    /// Reached `max_deliver`.
+    Exhausted = 1,
+}
+
+/// A replicated record that a message is no longer pending.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AckRecord<'a> {
+    generation: u32,
+    outcome: AckOutcome,
+    seq: u64,
+    consumer_seq: u64,
+    /// Reply subject of the ack, if the client wants a confirmation.
+    pub(crate) reply: &'a [u8],
+}
+
+impl<'a> AckRecord<'a> {
+    /// Decodes the fields after the consumer number.
+    pub(crate) fn read(rest: &mut Reader<'a>) -> Option<Self> {
+        let generation = rest.u32()?;
+        let outcome = if rest.u8()? == 0 { AckOutcome::Acked } else { AckOutcome::Exhausted };
+        Some(Self { generation, outcome, seq: rest.u64()?, consumer_seq: rest.u64()?, reply: rest.0 })
+    }
+}
+
+impl Consumer {
+    /// Applies a committed ack record. Calls `released` for each message that it acknowledges.
+    pub(crate) fn apply_ack(&mut self, record: &AckRecord<'_>, released: impl FnMut(u64)) {
+        if record.generation != self.position.generation {
+            return;
+        }
+        match record.outcome {
+            AckOutcome::Acked => self.position.acknowledge(record.seq, record.consumer_seq, released),
+            AckOutcome::Exhausted => self.position.mark_exhausted(record.seq),
+        }
+    }
+
+    /// Proposes an ack record, after any unrecorded deliveries.
+    pub(super) fn propose_ack(
+        &mut self,
+        outcome: AckOutcome,
+        (seq, consumer_seq): (u64, u64),
+        reply: &[u8],
+        out: &mut Effects,
+    ) {
+        self.record_deliveries(out);
+        push_record(&mut out.propose, RecordKind::Ack, |body| {
+            body.extend_from_slice(&self.number.to_le_bytes());
+            body.extend_from_slice(&self.position.generation.to_le_bytes());
+            body.push(outcome as u8);
+            body.extend_from_slice(&seq.to_le_bytes());
+            body.extend_from_slice(&consumer_seq.to_le_bytes());
+            body.extend_from_slice(reply);
+        });
+    }
+
+    /// Validates a pull request and queues it.
+    pub(crate) fn handle_pull<B: BlockStorage>(&mut self, body: &[u8], inbox: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+        if inbox.is_empty() {
+            return;
+        }
+        let account = ctx.setup.account;
+        if self.config.is_push() {
+            status::send(ctx.out, account, inbox, "409 Consumer is push based", None);
+            return;
+        }
+        self.leader.active_ns = ctx.now_ns;
+        let mut request = match PullRequest::parse(body, inbox, &self.config, ctx.now_ns) {
+            Ok(request) => request,
+            Err(reason) => return status::send(ctx.out, account, inbox, &reason, None),
+        };
+        if !self.refresh_pin(&request, ctx.now_ns) {
+            return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
+        }
+        if self.config.max_waiting > 0 && self.leader.waiting.list.len() as i64 >= self.config.max_waiting {
+            if request.heartbeat_ns == 0 {
+                status::send(ctx.out, account, inbox, "409 Exceeded MaxWaiting", None);
+            }
+            return;
+        }
+        if request.no_wait {
+            let available = self.num_pending(ctx.store) + self.leader.redeliveries.len() as u64;
+            if available == 0 && request.expires_ns == NEVER {
+                return status::send(ctx.out, account, inbox, "404 No Messages", None);
+            }
+            if available > 0 && available < self.leader.waiting.messages_requested() {
+                return status::send(ctx.out, account, inbox, "408 Requests Pending", None);
+            }
+        }
+        self.leader.requests = self.leader.requests.wrapping_add(1).max(1);
+        request.number = self.leader.requests;
+        self.leader.waiting.list.push_back(request);
+    }
+
+    /// Handles a message on an ack subject.
+    pub(crate) fn handle_ack<B: BlockStorage>(
+        &mut self,
+        ack: &AckSubject<'_>,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let policy = self.config.ack_policy;
+        if matches!(policy, AckPolicy::None | AckPolicy::FlowControl) || ack.seq > self.position.delivered.stream {
+            return;
+        }
+        self.leader.active_ns = ctx.now_ns;
+        match AckKind::parse(message.payload) {
+            AckKind::Ack => {
+                self.sample(ack.seq, ctx);
+                self.accept_ack(ack, message.reply, ctx);
+            }
+            AckKind::Next(body) => {
+                self.sample(ack.seq, ctx);
+                self.accept_ack(ack, b"", ctx);
+                self.handle_pull(body, message.reply, ctx);
+            }
+            AckKind::Term(reason) => {
+                if let Some(entry) = self.position.pending.get(ack.seq).copied() {
+                    self.emit_advisory("terminated", &entry, Some(reason), ctx.out);
+                }
+                self.accept_ack(ack, message.reply, ctx);
+            }
+            AckKind::Nak(delay_ns) => {
+                if let Some(entry) = self.position.pending.get(ack.seq).copied().filter(|entry| !entry.ack_proposed) {
+                    self.emit_advisory("nak", &entry, None, ctx.out);
+                    match delay_ns {
+                        0 => self.requeue(ack.seq, ctx.out),
+                        _ => self.postpone(ack.seq, ctx.now_ns.saturating_add(delay_ns)),
+                    }
+                }
+                confirm_ack(message.reply, ctx);
+            }
+            AckKind::InProgress => {
+                let wait = self.position.pending.get(ack.seq).map(|entry| self.config.ack_wait_for(entry.deliveries()));
+                if let Some(wait) = wait {
+                    self.postpone(ack.seq, ctx.now_ns.saturating_add(wait));
+                }
+                confirm_ack(message.reply, ctx);
+            }
+            AckKind::Unknown => confirm_ack(message.reply, ctx),
+        }
+    }
+
+    /// Proposes an ack or termination. The client is sent its confirmation after the commit.
+    fn accept_ack<B: BlockStorage>(&mut self, ack: &AckSubject<'_>, reply: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+        let explicit = self.config.ack_policy == AckPolicy::Explicit;
+        let entry = self.position.pending.mark_ack_proposed(ack.seq);
+        let is_pending = entry.is_some() || self.position.pending.get(ack.seq).is_some();
+        let changes_state = is_pending
+            || self.position.exhausted.contains(&ack.seq)
+            || (!explicit && ack.seq > self.position.ack_floor.stream);
+        if !changes_state {
+            return confirm_ack(reply, ctx);
+        }
+        if !explicit {
+            let before: Vec<u64> =
+                self.position.pending.iter().take_while(|entry| entry.seq < ack.seq).map(|entry| entry.seq).collect();
+            for seq in before {
+                self.position.pending.mark_ack_proposed(seq);
+            }
+        }
+        self.leader.acked_ns = ctx.now_ns;
+        self.propose_ack(AckOutcome::Acked, (ack.seq, ack.consumer_seq), reply, ctx.out);
+    }
+
+    /// Emits an ack metric for `sample_freq` percent of acks.
+    fn sample<B: BlockStorage>(&mut self, seq: u64, ctx: &mut ConsumerContext<'_, B>) {
+        let percent: u32 = self.config.sample_freq.trim_end_matches('%').parse().unwrap_or(0);
+        if percent == 0 {
+            return;
+        }
+        let Some(entry) = self.position.pending.get(seq).filter(|entry| !entry.ack_proposed) else { return };
+        if ctx.rng.below(100) >= percent {
+            return;
+        }
+        let event = json!({
+            "what": "acknowledged", "consumer": self.name, "consumer_seq": entry.consumer_seq, "stream_seq": entry.seq,
+            "ack_time": ctx.now_ns - entry.sent_ns, "deliveries": entry.deliveries(),
+        });
+        ctx.out.events.push(event.to_string());
+    }
+
+    /// Sends the control plane an advisory about a pending message.
+    pub(super) fn emit_advisory(&self, kind: &str, entry: &PendingEntry, reason: Option<&[u8]>, out: &mut Effects) {
+        let mut event = json!({
+            "what": kind, "consumer": self.name, "consumer_seq": entry.consumer_seq, "stream_seq": entry.seq,
+            "deliveries": entry.deliveries(),
+        });
+        if let (Some(object), Some(reason)) = (event.as_object_mut(), reason.filter(|reason| !reason.is_empty())) {
+            object.insert("reason".to_string(), String::from_utf8_lossy(reason).into());
+        }
+        out.events.push(event.to_string());
+    }
+
+    fn postpone(&mut self, seq: u64, due_ns: i64) {
+        if let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed) {
+            (entry.due_ns, entry.queued) = (due_ns, false);
+            self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns);
+        }
+    }
+
+    /// Queues a message for redelivery, unless it has reached `max_deliver`.
+    pub(super) fn requeue(&mut self, seq: u64, out: &mut Effects) {
+        let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed && !entry.queued)
+        else {
+            return;
+        };
+        if self.config.max_deliver > 0 && i64::from(entry.deliveries()) >= self.config.max_deliver {
+            let entry = *entry;
+            self.position.pending.mark_ack_proposed(seq);
+            self.emit_advisory("max_deliver", &entry, None, out);
+            self.propose_ack(AckOutcome::Exhausted, (seq, entry.consumer_seq), b"", out);
+            return;
+        }
+        (entry.queued, entry.due_ns) = (true, PARKED);
+        self.leader.redeliveries.push_back(seq);
+    }
+
+    /// Handles a flow control response. With `AckPolicy::FlowControl`, its headers also acknowledge messages.
+    pub(crate) fn handle_flow_control<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        if !self.leader.push.handle_response(message.subject) || self.config.ack_policy != AckPolicy::FlowControl {
+            return;
+        }
+        let (consumer_seq, seq) = parse_last_sequences(message.headers);
+        if seq <= self.position.delivered.stream {
+            self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq }, b"", ctx);
+        }
+    }
+
+    /// Records whether the deliver subject has a subscriber.
+    pub(crate) fn set_push_bound(&mut self, bound: bool, now_ns: i64) {
+        self.leader.push.bound = bound;
+        self.leader.active_ns = now_ns;
+        self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
+    }
+
+    /// Drops the pull requests whose client has unsubscribed from this inbox.
+    pub(crate) fn handle_inbox_gone(&mut self, inbox: &[u8], now_ns: i64) {
+        let before = self.leader.waiting.list.len();
+        self.leader.waiting.list.retain(|request| *request.inbox != *inbox);
+        if self.leader.waiting.list.len() < before {
+            self.leader.active_ns = now_ns;
+        }
+    }
+
+    /// A delivery had no receiver: its pull request is dropped, and the message goes to the next one.
+    pub(crate) fn handle_undelivered(&mut self, delivered: DeliveryRef, now_ns: i64) {
+        self.leader.waiting.list.retain(|request| request.number != delivered.request);
+        if self.config.is_push() {
+            self.leader.wake_ns = now_ns + NO_INTEREST_BACKOFF_NS;
+        }
+        if self.config.ack_policy == AckPolicy::None {
+            self.leader.redeliveries.push_back(delivered.seq);
+            return;
+        }
+        let entry = self.position.pending.get_mut(delivered.seq).filter(|entry| !entry.ack_proposed && !entry.queued);
+        if let Some(entry) = entry {
+            entry.undelivered += 1;
+            (entry.queued, entry.due_ns) = (true, PARKED);
+            self.leader.redeliveries.push_back(delivered.seq);
+            self.roll_back_undelivered();
+        }
+    }
+
+    /// Rolls back the latest deliveries that reached no subscriber, unless they were already proposed.
+    fn roll_back_undelivered(&mut self) {
+        let last =
+            |state: &LeaderState| state.runs.last().map(|run| (run.seq, run.consumer_seq, u64::from(run.length) - 1));
+        let mut rolled_back = 0;
+        while let Some((seq, consumer_seq, offset)) = last(&self.leader) {
+            let at = (seq + offset, consumer_seq + offset);
+            let never_received =
+                |entry: &&PendingEntry| !entry.is_committed() && !entry.ack_proposed && entry.deliveries() == 0;
+            let entry = self.position.pending.last().filter(never_received);
+            if entry.is_none_or(|entry| (entry.seq, entry.consumer_seq) != at)
+                || at.1 != self.position.delivered.consumer
+            {
+                break;
+            }
+            self.position.roll_back_delivery(at.0);
+            match self.leader.runs.last_mut() {
+                Some(run) if run.length > 1 => run.length -= 1,
+                _ => drop(self.leader.runs.pop()),
+            }
+            rolled_back += 1;
+        }
+        if rolled_back > 0 {
+            self.leader.num_pending = self.leader.num_pending.map(|num_pending| num_pending + rolled_back);
+            let pending = &self.position.pending;
+            self.leader.redeliveries.retain(|&seq| pending.get(seq).is_some());
+        }
+    }
+
+    /// Ends all requests with a status.
+    pub(crate) fn cancel_requests(&mut self, status: &str, account: u32, out: &mut Effects) {
+        for request in self.leader.waiting.list.drain(..) {
+            status::send(out, account, &request.inbox, status, None);
+        }
+    }
+}
+
+/// Returns the consumer and stream sequences that a flow control response acknowledges.
+fn parse_last_sequences(headers: &[u8]) -> (u64, u64) {
+    let number = |header: &[u8]| {
+        let value = fields(headers).find(|(name, _)| *name == header).map(|(_, value)| value);
+        value.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(0)
+    };
+    (number(b"Nats-Last-Consumer"), number(b"Nats-Last-Stream"))
+}
+
+/// Confirms an ack if it has a reply subject.
+pub(crate) fn confirm_ack<B: BlockStorage>(reply: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+    if !reply.is_empty() {
+        ctx.out.send(Address { account: ctx.setup.account, watch: 0 }, reply, b"", b"", b"");
+    }
+}

@@ -1,0 +1,221 @@
+//! Pull requests: parsing, validation and the wait queue.
+
+use std::collections::VecDeque;
+
+use serde::Deserialize;
+
+use super::config::{ConsumerConfig, PriorityPolicy};
+use super::status::Remaining;
+use crate::times::format_duration;
+
+/// A deadline that never expires.
+pub(super) const NEVER: i64 = i64::MAX;
+/// After a request has waited this long, the router watches its inbox. Most are served sooner and need no watch.
+const WATCH_DELAY_NS: i64 = 20_000_000;
+/// The watch is renewed at this interval, before it expires in the router.
+pub(super) const WATCH_RENEW_NS: i64 = 5_000_000_000;
+
+/// The JSON body of a pull request. Unknown fields are ignored.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct PullOptions {
+    batch: i64,
+    expires: i64,
+    max_bytes: i64,
+    no_wait: bool,
+    idle_heartbeat: i64,
+    group: String,
+    min_pending: i64,
+    min_ack_pending: i64,
+    id: String,
+    priority: i64,
+}
+
+/// A pull request waiting for messages.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PullRequest {
+    /// Identifies the request within its consumer.
+    pub(super) number: u32,
+    /// Reply subject.
+    pub(super) inbox: Box<[u8]>,
+    /// Remaining batch size. `bytes_left` is set if the request has `max_bytes`.
+    pub(super) messages_left: i64,
+    pub(super) bytes_left: Option<i64>,
+    /// Messages delivered so far.
+    pub(super) delivered: u64,
+    pub(super) no_wait: bool,
+    pub(super) expires_ns: i64,
+    pub(super) heartbeat_ns: i64,
+    /// When the next heartbeat is due.
+    pub(super) heartbeat_due_ns: i64,
+    /// When to start or renew the inbox watch.
+    pub(super) watch_due_ns: i64,
+    pub(super) group: Box<str>,
+    pub(super) pin: Box<str>,
+    pub(super) min_pending: u64,
+    pub(super) min_ack_pending: u64,
+    pub(super) priority: u8,
+}
+
+impl PullRequest {
+    /// Parses a pull request. The error is the status to send to the client.
+    pub(super) fn parse(body: &[u8], inbox: &[u8], config: &ConsumerConfig, now_ns: i64) -> Result<Self, String> {
+        let text = std::str::from_utf8(body).unwrap_or_default().trim();
+        let is_json = text.starts_with('{');
+        let options = match is_json {
+            true => serde_json::from_str(text)
+                .map_err(|error| format!("400 Bad Request - {}", format_json_error(&error)))?,
+            false => PullOptions { batch: text.parse().unwrap_or(1), ..PullOptions::default() },
+        };
+        if options.idle_heartbeat > 0 && options.idle_heartbeat.saturating_mul(2) > options.expires {
+            return Err("400 Bad Request - heartbeat value too large".to_string());
+        }
+        check_priority(&options, config, is_json).map_err(|reason| format!("400 Bad Request - {reason}"))?;
+        check_limits(&options, config).map_err(|limit| format!("409 Exceeded {limit}"))?;
+        let after = |wait: i64| if wait > 0 { now_ns.saturating_add(wait) } else { NEVER };
+        Ok(Self {
+            number: 0,
+            inbox: inbox.into(),
+            messages_left: options.batch,
+            bytes_left: Some(options.max_bytes).filter(|&bytes| bytes > 0),
+            delivered: 0,
+            no_wait: options.no_wait,
+            expires_ns: after(options.expires),
+            heartbeat_ns: options.idle_heartbeat,
+            heartbeat_due_ns: after(options.idle_heartbeat),
+            watch_due_ns: after(WATCH_DELAY_NS),
+            group: options.group.into(),
+            pin: options.id.into(),
+            min_pending: options.min_pending.max(0) as u64,
+            min_ack_pending: options.min_ack_pending.max(0) as u64,
+            priority: options.priority as u8,
+        })
+    }
+
+    /// Returns whether this is a `no_wait` request that has received a message.
+    pub(super) fn is_no_wait_done(&self) -> bool {
+        self.no_wait && self.delivered > 0
+    }
+
+    /// Returns the remaining messages and bytes.
+    pub(super) fn remaining(&self) -> Remaining {
+        (self.messages_left.max(0) as u64, self.bytes_left.unwrap_or(0).max(0) as u64)
+    }
+}
+
+/// Uses Go's wording for the JSON errors that clients recognize.
+fn format_json_error(error: &serde_json::Error) -> String {
+    match error.is_eof() {
+        true => "unexpected end of JSON input".to_string(),
+        false => error.to_string(),
+    }
+}
+
+fn check_priority(options: &PullOptions, config: &ConsumerConfig, is_json: bool) -> Result<(), &'static str> {
+    let policy = config.priority_policy;
+    if (options.min_pending > 0 || options.min_ack_pending > 0) && policy != PriorityPolicy::Overflow {
+        return Err("Not a Overflow Priority consumer");
+    }
+    if !options.id.is_empty() && policy != PriorityPolicy::PinnedClient {
+        return Err("Not a Pinned Client Priority consumer");
+    }
+    if !(0..=9).contains(&options.priority) {
+        return Err("Priority must be between 0 and 9");
+    }
+    if policy == PriorityPolicy::None || !is_json {
+        return Ok(());
+    }
+    match options.group.as_str() {
+        "" => Err("Priority Group missing"),
+        group if config.priority_groups.iter().any(|known| known == group) => Ok(()),
+        _ => Err("Invalid Priority Group"),
+    }
+}
+
+fn check_limits(options: &PullOptions, config: &ConsumerConfig) -> Result<(), String> {
+    if config.max_batch > 0 && options.batch > config.max_batch {
+        return Err(format!("MaxRequestBatch of {}", config.max_batch));
+    }
+    if config.max_expires > 0 && options.expires > config.max_expires {
+        return Err(format!("MaxRequestExpires of {}", format_duration(config.max_expires)));
+    }
+    if config.max_bytes > 0 && options.max_bytes > config.max_bytes {
+        return Err(format!("MaxRequestMaxBytes of {}", config.max_bytes));
+    }
+    Ok(())
+}
+
+/// Pull requests in round-robin order: a served request moves to the back.
+#[derive(Debug, Default)]
+pub(super) struct WaitQueue {
+    pub(super) list: VecDeque<PullRequest>,
+}
+
+impl WaitQueue {
+    /// Returns the index of the request that gets the next message.
+    #[inline]
+    pub(super) fn choose(&self, policy: PriorityPolicy, is_eligible: impl Fn(&PullRequest) -> bool) -> Option<usize> {
+        let mut eligible =
+            self.list.iter().enumerate().filter(|(_, request)| request.messages_left > 0 && is_eligible(request));
+        match policy {
+            PriorityPolicy::Prioritized => eligible.min_by_key(|(_, request)| request.priority).map(|(at, _)| at),
+            _ => eligible.next().map(|(at, _)| at),
+        }
+    }
+
+    /// Returns the total remaining batch size of all requests.
+    pub(super) fn messages_requested(&self) -> u64 {
+        self.list.iter().map(|request| request.messages_left.max(0) as u64).sum()
+    }
+
+    /// Returns the next heartbeat, inbox watch or expiry deadline.
+    pub(super) fn due_ns(&self) -> i64 {
+        let due_ns = |request: &PullRequest| request.expires_ns.min(request.heartbeat_due_ns).min(request.watch_due_ns);
+        self.list.iter().map(due_ns).min().unwrap_or(NEVER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_error(body: &str, config: &ConsumerConfig) -> String {
+        PullRequest::parse(body.as_bytes(), b"i", config, 0).map(|request| format!("{request:?}")).unwrap_err()
+    }
+
+    #[test]
+    fn parses_request_bodies() {
+        let config = ConsumerConfig::default();
+        for (body, batch) in [("", 1), ("2", 2), ("other", 1), ("{}", 0), (r#"{"batch":3,"x":1}"#, 3)] {
+            assert_eq!(PullRequest::parse(body.as_bytes(), b"i", &config, 0).unwrap().messages_left, batch, "{body}");
+        }
+        let request =
+            PullRequest::parse(br#"{"batch":1,"expires":100,"idle_heartbeat":50}"#, b"i", &config, 7).unwrap();
+        assert_eq!((request.expires_ns, request.heartbeat_due_ns), (107, 57));
+    }
+
+    #[test]
+    fn invalid_requests_get_expected_status() {
+        let limits = ConsumerConfig { max_batch: 2, max_expires: 1_000_000_000, max_bytes: 1000, ..Default::default() };
+        let groups = ConsumerConfig {
+            priority_policy: PriorityPolicy::Overflow,
+            priority_groups: vec!["a".into()],
+            ..Default::default()
+        };
+        let prioritized = ConsumerConfig { priority_policy: PriorityPolicy::Prioritized, ..groups.clone() };
+        for (body, config, want) in [
+            (r#"{"batch":3}"#, &limits, "409 Exceeded MaxRequestBatch of 2"),
+            (r#"{"expires":2000000000}"#, &limits, "409 Exceeded MaxRequestExpires of 1s"),
+            (r#"{"max_bytes":1001}"#, &limits, "409 Exceeded MaxRequestMaxBytes of 1000"),
+            (r#"{"batch":1"#, &limits, "400 Bad Request - unexpected end of JSON input"),
+            (r#"{"expires":10,"idle_heartbeat":6}"#, &limits, "400 Bad Request - heartbeat value too large"),
+            (r#"{"min_pending":1}"#, &limits, "400 Bad Request - Not a Overflow Priority consumer"),
+            (r#"{"id":"x"}"#, &limits, "400 Bad Request - Not a Pinned Client Priority consumer"),
+            (r#"{"batch":1}"#, &groups, "400 Bad Request - Priority Group missing"),
+            (r#"{"group":"b"}"#, &groups, "400 Bad Request - Invalid Priority Group"),
+            (r#"{"group":"a","priority":10}"#, &prioritized, "400 Bad Request - Priority must be between 0 and 9"),
+        ] {
+            assert_eq!(parse_error(body, config), want);
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Consumer timers: redelivery, heartbeats, pull expiry and inactivity.
+
+use serde_json::json;
+
+use super::config::AckPolicy;
+use super::pull::{NEVER, WATCH_RENEW_NS};
+use super::{status, Consumer, ConsumerContext};
+use crate::store::BlockStorage;
+use crate::stream::Address;
+
+/// Maximum delay before deliveries are proposed to the Raft log.
+const RECORD_DELAY_NS: i64 = 250_000_000;
+/// A consumer that could deliver but has not for this long is reported as stuck.
+const STUCK_NS: i64 = 5_000_000_000;
+
+impl Consumer {
+    /// Returns the next timer deadline, or [`NEVER`].
+    pub(crate) fn due_ns(&self) -> i64 {
+        let record = if self.leader.runs.is_empty() { NEVER } else { self.leader.runs_since_ns + RECORD_DELAY_NS };
+        let paused = if self.paused_until_ns == i64::MIN { NEVER } else { self.paused_until_ns };
+        let wake = if self.leader.wake_ns > 0 { self.leader.wake_ns } else { NEVER };
+        let stuck = if self.leader.stuck_since_ns > 0 { self.leader.stuck_since_ns + STUCK_NS } else { NEVER };
+        let heartbeat = if self.leader.push.bound { self.leader.push.heartbeat_due_ns } else { NEVER };
+        [
+            record,
+            paused,
+            wake,
+            stuck,
+            heartbeat,
+            self.leader.ack_due_ns,
+            self.leader.waiting.due_ns(),
+            self.pins_due_ns(),
+            self.idle_due_ns(),
+        ]
+        .into_iter()
+        .fold(NEVER, i64::min)
+    }
+
+    /// Returns when `inactive_threshold` expires. A message within its `ack_wait` counts as activity.
+    fn idle_due_ns(&self) -> i64 {
+        let is_working = self.leader.ack_due_ns != NEVER && self.position.pending.num_ack_pending() > 0;
+        let in_use = is_working || self.leader.push.bound || !self.leader.waiting.list.is_empty();
+        match self.config.inactive_threshold {
+            threshold if threshold > 0 && !in_use => self.leader.active_ns.saturating_add(threshold),
+            _ => NEVER,
+        }
+    }
+
+    pub(super) fn next_heartbeat_ns(&self, now_ns: i64) -> i64 {
+        match self.config.idle_heartbeat {
+            heartbeat if heartbeat > 0 && self.config.is_push() => now_ns + heartbeat,
+            _ => NEVER,
+        }
+    }
+
+    /// Runs the timers that are due.
+    pub(crate) fn tick<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        let now_ns = ctx.now_ns;
+        if self.leader.ack_due_ns <= now_ns {
+            self.redeliver(ctx);
+        }
+        if self.leader.waiting.due_ns() <= now_ns {
+            self.tick_requests(ctx);
+        }
+        if self.leader.push.bound && self.leader.push.heartbeat_due_ns <= now_ns {
+            let (to, stalled) = (self.config.deliver_subject.as_bytes(), self.leader.push.outstanding_reply());
+            status::send_heartbeat(ctx.out, ctx.setup.account, to, self.position.delivered, stalled);
+            self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
+            if self.config.ack_policy == AckPolicy::FlowControl && self.position.pending.num_ack_pending() > 0 {
+                self.request_flow_control(ctx);
+            }
+        }
+        if !self.leader.runs.is_empty() && self.leader.runs_since_ns + RECORD_DELAY_NS <= now_ns {
+            self.record_deliveries(ctx.out);
+        }
+        if self.leader.wake_ns <= now_ns {
+            self.leader.wake_ns = 0;
+        }
+        if self.paused_until_ns != i64::MIN && self.paused_until_ns <= now_ns {
+            self.paused_until_ns = i64::MIN;
+            let event = json!({"what": "resumed", "consumer": self.name, "pause_until": self.config.pause_until});
+            ctx.out.events.push(event.to_string());
+        }
+        self.expire_pins(ctx);
+        if self.idle_due_ns() <= now_ns {
+            ctx.out.events.push(json!({"what": "inactive", "consumer": self.name}).to_string());
+            self.leader.active_ns = now_ns; // reported again if the consumer is not deleted
+        }
+        self.detect_stall(ctx);
+    }
+
+    /// Queues messages whose ack wait has expired for redelivery.
+    fn redeliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        let overdue = |due_ns: i64| due_ns <= ctx.now_ns;
+        let expired: Vec<u64> =
+            self.position.pending.iter().filter(|entry| overdue(entry.due_ns)).map(|entry| entry.seq).collect();
+        for seq in expired {
+            self.leader.active_ns = ctx.now_ns;
+            self.requeue(seq, ctx.out);
+        }
+        self.leader.ack_due_ns = self.position.pending.iter().map(|entry| entry.due_ns).min().unwrap_or(NEVER);
+    }
+
+    /// Ends expired and satisfied `no_wait` pull requests. Sends heartbeats and renews inbox watches for the rest.
+    fn tick_requests<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        let (now_ns, account, last) = (ctx.now_ns, ctx.setup.account, self.position.delivered);
+        let (consumer, group) = (self.number, u64::from(ctx.setup.group) << 32);
+        self.leader.waiting.list.retain_mut(|request| {
+            if request.expires_ns <= now_ns {
+                status::send(ctx.out, account, &request.inbox, "408 Request Timeout", Some(request.remaining()));
+                return false;
+            }
+            if request.is_no_wait_done() {
+                status::send(ctx.out, account, &request.inbox, "404 No Messages", None);
+                return false;
+            }
+            if request.heartbeat_due_ns <= now_ns {
+                status::send_heartbeat(ctx.out, account, &request.inbox, last, b"");
+                request.heartbeat_due_ns = now_ns + request.heartbeat_ns;
+            }
+            if request.watch_due_ns <= now_ns {
+                ctx.out.probe_interest(Address { account, watch: group | u64::from(consumer) }, &request.inbox);
+                request.watch_due_ns = now_ns + WATCH_RENEW_NS;
+            }
+            true
+        });
+        self.leader.active_ns = now_ns;
+    }
+
+    /// Reports a consumer that has messages and an eligible receiver but is not delivering.
+    fn detect_stall<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        let is_unblocked = self.blocked_reason(ctx.now_ns).is_none();
+        if !is_unblocked || (self.leader.redeliveries.is_empty() && self.num_pending(ctx.store) == 0) {
+            self.leader.stuck_since_ns = 0;
+        } else if self.leader.stuck_since_ns == 0 {
+            self.leader.stuck_since_ns = ctx.now_ns;
+        } else if ctx.now_ns - self.leader.stuck_since_ns >= STUCK_NS {
+            ctx.out.events.push(json!({"what": "stuck", "consumer": self.name}).to_string());
+            self.leader.stuck_since_ns = ctx.now_ns;
+            self.leader.num_pending = None; // the cached count may be wrong
+        }
+    }
+
+    /// Returns why delivery is blocked, if it is.
+    pub(super) fn blocked_reason(&self, now_ns: i64) -> Option<&'static str> {
+        let push = &self.leader.push;
+        if self.is_paused(now_ns) {
+            return Some("the consumer is paused");
+        }
+        if self.config.is_push() && !push.bound {
+            return Some("no client subscribes to the deliver subject");
+        }
+        if !self.config.is_push() && self.leader.waiting.list.is_empty() {
+            return Some("no client is pulling");
+        }
+        if push.is_stalled() {
+            return Some("a flow control request is not answered");
+        }
+        if self.leader.wake_ns > now_ns {
+            return Some("rate_limit_bps or the replay policy delays the next message");
+        }
+        if self.is_at_max_ack_pending()
+            && self.leader.redeliveries.is_empty()
+            && self.config.ack_policy != AckPolicy::None
+        {
+            return Some("max_ack_pending is reached");
+        }
+        let is_eligible = |request| self.is_eligible(request, self.leader.num_pending.unwrap_or(0));
+        if !self.config.is_push()
+            && !self.leader.waiting.list.iter().any(|request| request.messages_left > 0 && is_eligible(request))
+        {
+            return Some("no pull request meets the priority policy");
+        }
+        None
+    }
+
+    /// Returns when the consumer became stuck, if it is.
+    pub(super) fn stuck_since_ns(&self) -> Option<i64> {
+        Some(self.leader.stuck_since_ns).filter(|&since| since > 0)
+    }
+}

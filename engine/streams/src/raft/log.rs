@@ -1,0 +1,265 @@
+//! A group's Raft log in memory. Terms and WAL positions are always kept; payloads are cached while needed.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use crate::wal::LogPosition;
+
+/// The type of a log entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryType {
+    /// A proposal for the stream to apply.
+    Normal = 1,
+    /// A new leader's first entry, which commits the entries of earlier terms.
+    Noop = 2,
+    /// A new configuration, effective from this index.
+    ConfChange = 3,
+    /// Placeholder for an entry of a single-replica group that was lost to corruption.
+    Lost = 4,
+}
+
+impl EntryType {
+    /// Decodes the type code used on the wire and in the WAL.
+    pub fn from_code(code: u32) -> Option<Self> {
+        [Self::Normal, Self::Noop, Self::ConfChange, Self::Lost]
+            .into_iter()
+            .find(|entry_type| *entry_type as u32 == code)
+    }
+}
+
+/// A log entry with its payload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    pub term: u64,
+    pub entry_type: EntryType,
+    pub data: Arc<Vec<u8>>,
+}
+
+/// An entry's metadata and, if cached, its payload.
+#[derive(Debug, Clone)]
+pub struct Slot {
+    pub term: u64,
+    pub entry_type: EntryType,
+    /// Payload length.
+    pub bytes: u32,
+    /// WAL position; segment 0 until the entry is written.
+    pub position: LogPosition,
+    pub data: Option<Arc<Vec<u8>>>,
+}
+
+/// Contiguous entries after the compacted index, up to which the stream has a checkpoint.
+#[derive(Debug, Default)]
+pub struct RaftLog {
+    compacted: u64,
+    compacted_term: u64,
+    slots: VecDeque<Slot>,
+    /// No entry before this index has a cached payload.
+    first_cached: u64,
+    cached_bytes: usize,
+    /// The WAL segment of each dropped entry.
+    released: Vec<u64>,
+}
+
+impl RaftLog {
+    /// Creates an empty log that starts after `compacted`.
+    pub fn new(compacted: u64, compacted_term: u64) -> Self {
+        Self { compacted, compacted_term, first_cached: compacted + 1, ..Self::default() }
+    }
+
+    /// Returns the last compacted index.
+    pub fn compacted(&self) -> u64 {
+        self.compacted
+    }
+
+    pub fn last_index(&self) -> u64 {
+        self.compacted + self.slots.len() as u64
+    }
+
+    pub fn last_term(&self) -> u64 {
+        self.slots.back().map_or(self.compacted_term, |slot| slot.term)
+    }
+
+    /// Returns the term of an entry at or after the compacted index.
+    pub fn term(&self, index: u64) -> Option<u64> {
+        match index.checked_sub(self.compacted)? {
+            0 => Some(self.compacted_term),
+            _ => self.slot(index).map(|slot| slot.term),
+        }
+    }
+
+    /// Returns an entry after the compacted index.
+    pub fn slot(&self, index: u64) -> Option<&Slot> {
+        let at = index.checked_sub(self.compacted + 1)?;
+        self.slots.get(usize::try_from(at).ok()?)
+    }
+
+    fn slot_mut(&mut self, index: u64) -> Option<&mut Slot> {
+        let at = index.checked_sub(self.compacted + 1)?;
+        self.slots.get_mut(usize::try_from(at).ok()?)
+    }
+
+    /// Returns the last index up to `index` whose term is at most `term`: the latest point where two logs can match.
+    pub fn find_conflict_by_term(&self, index: u64, term: u64) -> u64 {
+        let mut at = index.min(self.last_index());
+        while at > self.compacted && self.term(at).is_some_and(|local_term| local_term > term) {
+            at -= 1;
+        }
+        at
+    }
+
+    /// Appends an entry and returns its index.
+    pub fn push(&mut self, entry: Entry) -> u64 {
+        self.cached_bytes += entry.data.len();
+        self.slots.push_back(Slot {
+            term: entry.term,
+            entry_type: entry.entry_type,
+            bytes: entry.data.len() as u32,
+            position: LogPosition::default(),
+            data: Some(entry.data),
+        });
+        self.last_index()
+    }
+
+    /// Appends an entry recovered from the WAL.
+    pub fn push_recovered(&mut self, slot: Slot) {
+        self.slots.push_back(slot);
+        self.first_cached = self.last_index() + 1;
+    }
+
+    /// Drops everything from `index` on.
+    pub fn truncate(&mut self, index: u64) {
+        while self.last_index() >= index && !self.slots.is_empty() {
+            if let Some(slot) = self.slots.pop_back() {
+                self.drop_slot(slot);
+            }
+        }
+        self.first_cached = self.first_cached.min(self.last_index() + 1);
+    }
+
+    fn drop_slot(&mut self, slot: Slot) {
+        self.cached_bytes -= slot.data.map_or(0, |data| data.len());
+        if slot.position.segment > 0 {
+            self.released.push(slot.position.segment);
+        }
+    }
+
+    /// Drops entries up to `index`, which the stream has checkpointed.
+    pub fn compact(&mut self, index: u64) {
+        while self.compacted < index {
+            let Some(slot) = self.slots.pop_front() else { return };
+            (self.compacted, self.compacted_term) = (self.compacted + 1, slot.term);
+            self.drop_slot(slot);
+        }
+        self.first_cached = self.first_cached.max(self.compacted + 1);
+    }
+
+    /// Drops all entries and continues after `index`.
+    pub fn reset(&mut self, index: u64, term: u64) {
+        self.truncate(self.compacted + 1);
+        (self.compacted, self.compacted_term, self.first_cached) = (index, term, index + 1);
+    }
+
+    /// Records where an entry was written or moved to in the WAL. Returns false if the entry is gone.
+    pub fn set_position(&mut self, index: u64, term: u64, position: LogPosition) -> bool {
+        let Some(slot) = self.slot_mut(index).filter(|slot| slot.term == term) else { return false };
+        let before = std::mem::replace(&mut slot.position, position);
+        if before.segment > 0 {
+            self.released.push(before.segment);
+        }
+        true
+    }
+
+    /// Drops cached payloads up to `index`, oldest first, until at most `bytes_max` remain.
+    pub fn evict_cached(&mut self, index: u64, bytes_max: usize) {
+        while self.first_cached <= index && self.cached_bytes > bytes_max {
+            let data = self.slot_mut(self.first_cached).and_then(|slot| slot.data.take());
+            self.cached_bytes -= data.map_or(0, |data| data.len());
+            self.first_cached += 1;
+        }
+    }
+
+    pub fn cached_bytes(&self) -> usize {
+        self.cached_bytes
+    }
+
+    /// Drains the segment references of dropped or moved entries.
+    pub fn drain_released(&mut self) -> std::vec::Drain<'_, u64> {
+        self.released.drain(..)
+    }
+
+    /// Returns the indexes of entries stored in `segment` or an older one.
+    pub fn indexes_up_to_segment(&self, segment: u64) -> impl Iterator<Item = u64> + '_ {
+        let indexed = self.slots.iter().zip(self.compacted + 1..);
+        indexed.filter(move |(slot, _)| (1..=segment).contains(&slot.position.segment)).map(|(_, index)| index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(term: u64) -> Entry {
+        Entry { term, entry_type: EntryType::Normal, data: Arc::new(vec![0; 10]) }
+    }
+
+    #[test]
+    fn terms_are_known_from_compacted_index() {
+        let mut entries = RaftLog::new(5, 2);
+        for term in [2, 2, 3, 4] {
+            entries.push(entry(term));
+        }
+        assert_eq!(
+            (entries.last_index(), entries.last_term(), entries.term(5), entries.term(4)),
+            (9, 4, Some(2), None)
+        );
+        assert_eq!(
+            (
+                entries.find_conflict_by_term(20, 3),
+                entries.find_conflict_by_term(9, 1),
+                entries.find_conflict_by_term(7, 9)
+            ),
+            (8, 5, 7)
+        );
+        entries.compact(8);
+        assert_eq!(
+            (entries.compacted(), entries.term(8), entries.term(7), entries.last_index()),
+            (8, Some(3), None, 9)
+        );
+        entries.truncate(9);
+        assert_eq!((entries.last_index(), entries.last_term()), (8, 3));
+    }
+
+    #[test]
+    fn cached_bytes_are_tracked() {
+        let mut entries = RaftLog::new(0, 0);
+        (0..10).for_each(|_| {
+            entries.push(entry(1));
+        });
+        entries.evict_cached(8, 50);
+        assert_eq!((entries.cached_bytes, entries.slot(5).unwrap().data.is_none()), (50, true));
+        entries.evict_cached(8, 0);
+        assert_eq!(entries.cached_bytes, 20);
+        entries.compact(9);
+        entries.truncate(10);
+        assert_eq!(entries.cached_bytes, 0);
+        entries.push(entry(2));
+        entries.evict_cached(10, 0);
+        assert_eq!(entries.cached_bytes, 0);
+    }
+
+    #[test]
+    fn each_position_is_released_once() {
+        let mut entries = RaftLog::new(0, 0);
+        (0..4).for_each(|_| {
+            entries.push(entry(1));
+        });
+        for index in 1..=3 {
+            assert!(entries.set_position(index, 1, LogPosition { segment: index, offset: 0 }));
+        }
+        assert!(!entries.set_position(4, 2, LogPosition { segment: 9, offset: 0 }));
+        entries.set_position(1, 1, LogPosition { segment: 7, offset: 0 });
+        entries.compact(2);
+        entries.truncate(3);
+        assert_eq!(entries.drain_released().collect::<Vec<_>>(), [1, 7, 2, 3]);
+    }
+}

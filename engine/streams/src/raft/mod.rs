@@ -1,0 +1,53 @@
+//! Sans-IO multi-group Raft over a shared WAL.
+//!
+//! The caller runs this loop on one thread, with a monotonic `now_ns`:
+//!
+//! ```text
+//! open(files, settings, now)          for each RecoveredGroup: open its stream, then start(group, applied)
+//! create / join / remove              as directed by the meta group
+//! loop {
+//!     step(packet)*                   packets from other nodes
+//!     propose(group, data)*           one entry holds all publishes of an iteration
+//!     tick(now)                       at next_due_ns(), or every iteration
+//!     take_early_packets(..)          optional: packets to send in parallel with the local write
+//!     ready(now, &mut out)            write, fsync once, collect output; see `Ready` for the order
+//!     set_checkpoint(group, index)    after each checkpoint of the stream
+//! }
+//! ```
+//!
+//! This is standard Raft with joint consensus and pre-vote, plus these rules:
+//!
+//! - A message is sent only after the state it depends on is durable. A leader's entries may be sent earlier, because
+//!   the leader counts itself towards the quorum only after its own fsync.
+//! - A replica that loses log data rejoins under a new peer ID (`PeerId::storage_epoch`) through a membership change.
+//!   It can neither vote twice nor be counted for entries it has lost.
+//! - An idle group quiesces: it runs no timers and sends no messages. Only node heartbeats continue.
+
+mod codec;
+mod election;
+mod eviction;
+mod health;
+mod leader;
+mod log;
+mod membership;
+mod message;
+mod multi;
+mod persistence;
+mod progress;
+mod quorum_recovery;
+mod ready;
+mod replica;
+mod replication;
+mod snapshot_transfer;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod types;
+
+pub use health::Unhealthy;
+pub use multi::MultiRaft;
+pub use quorum_recovery::epoch;
+pub use types::{
+    CommittedEntry, FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, Ready,
+    RecoveredGroup, Role, SnapshotChunk, SnapshotEvent,
+};

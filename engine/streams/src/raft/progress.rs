@@ -1,0 +1,178 @@
+//! Leader state, including each follower's replication progress.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::membership::ConfState;
+use super::types::PeerId;
+
+/// Maximum unacknowledged bytes per follower.
+const MAX_INFLIGHT_BYTES: usize = 4 << 20;
+
+/// How the leader replicates to a follower.
+#[derive(Debug, Clone)]
+pub enum ProgressState {
+    /// Searching for the last matching index, one message at a time.
+    Probe { sent: bool },
+    /// Pipelining entries without waiting for acknowledgements.
+    Replicate,
+    /// Sending a snapshot, because the follower is too far behind.
+    Snapshot(OutgoingSnapshot),
+}
+
+/// A snapshot being sent to a follower.
+#[derive(Debug, Clone)]
+pub struct OutgoingSnapshot {
+    /// Last included index; set with chunk 0.
+    pub index: u64,
+    pub term: u64,
+    pub members: ConfState,
+    /// The chunk that is requested from the stream or in flight.
+    pub number: u32,
+    pub chunk: Option<(Arc<Vec<u8>>, bool)>,
+    pub sent_ns: u64,
+}
+
+/// Replication progress of one follower.
+#[derive(Debug, Clone)]
+pub struct Progress {
+    pub peer: PeerId,
+    /// Highest index known to be durable on the follower.
+    pub matched: u64,
+    /// Next index to send.
+    pub next: u64,
+    pub last_contact_ns: u64,
+    /// The follower has confirmed `matched` since its node last reconnected.
+    pub confirmed: bool,
+    /// Latest ReadIndex round that the follower acknowledged.
+    pub round: u64,
+    /// Commit index last sent to the follower.
+    pub sent_commit: u64,
+    pub state: ProgressState,
+    inflights: VecDeque<(u64, usize)>,
+    inflight_bytes: usize,
+}
+
+impl Progress {
+    /// Starts probing a follower at `last`.
+    pub fn new(peer: PeerId, last: u64, now_ns: u64) -> Self {
+        Self {
+            peer,
+            matched: 0,
+            next: last + 1,
+            last_contact_ns: now_ns,
+            confirmed: false,
+            round: 0,
+            sent_commit: 0,
+            state: ProgressState::Probe { sent: false },
+            inflights: VecDeque::new(),
+            inflight_bytes: 0,
+        }
+    }
+
+    /// Returns whether flow control allows more entries.
+    pub fn can_send(&self) -> bool {
+        match &self.state {
+            ProgressState::Probe { sent } => !sent,
+            ProgressState::Replicate => self.inflight_bytes < MAX_INFLIGHT_BYTES,
+            ProgressState::Snapshot(_) => false,
+        }
+    }
+
+    /// Records that entries up to `last` are in flight.
+    pub fn record_sent(&mut self, last: u64, bytes: usize) {
+        match &mut self.state {
+            ProgressState::Probe { sent } => *sent = true,
+            ProgressState::Replicate if last >= self.next => {
+                self.next = last + 1;
+                self.inflights.push_back((last, bytes));
+                self.inflight_bytes += bytes;
+            }
+            _ => {}
+        }
+    }
+
+    /// Records that the follower has all entries up to `matched`.
+    pub fn record_ack(&mut self, matched: u64) {
+        self.confirmed = true;
+        self.matched = self.matched.max(matched);
+        self.next = self.next.max(self.matched + 1);
+        while self.inflights.front().is_some_and(|(last, _)| *last <= self.matched) {
+            self.inflight_bytes -= self.inflights.pop_front().map_or(0, |(_, bytes)| bytes);
+        }
+        if matches!(self.state, ProgressState::Probe { .. }) {
+            self.state = ProgressState::Replicate;
+        }
+    }
+
+    /// Clears the in-flight window and probes from `next`.
+    pub fn become_probe(&mut self, next: u64) {
+        self.next = next.max(self.matched + 1);
+        self.inflights.clear();
+        self.inflight_bytes = 0;
+        self.state = ProgressState::Probe { sent: false };
+    }
+
+    /// Returns the index of the snapshot in progress. The log must not be compacted past it.
+    pub fn snapshot_index(&self) -> Option<u64> {
+        match &self.state {
+            ProgressState::Snapshot(snapshot) if snapshot.index > 0 => Some(snapshot.index),
+            _ => None,
+        }
+    }
+}
+
+/// A read waiting for a quorum to confirm leadership.
+#[derive(Debug, Clone, Copy)]
+pub struct ReadIndexRequest {
+    pub read_id: u64,
+    pub index: u64,
+    pub round: u64,
+}
+
+/// State that only a leader has.
+#[derive(Debug, Clone, Default)]
+pub struct LeaderState {
+    pub followers: Vec<Progress>,
+    /// Index of this term's first entry. The leader may serve once it is committed.
+    pub term_start: u64,
+    /// Current ReadIndex round; followers echo it to confirm leadership.
+    pub round: u64,
+    pub reads: Vec<ReadIndexRequest>,
+    /// Target and deadline of a leadership transfer.
+    pub transferee: Option<(PeerId, u64)>,
+    /// Send every follower an `Append` now, even without entries.
+    pub send_heartbeat: bool,
+    pub check_quorum_ns: u64,
+    /// Time of the next heartbeat. It is sent earlier only to announce a commit.
+    pub heartbeat_due_ns: u64,
+    /// Time of the last proposal, read or configuration change.
+    pub last_active_ns: u64,
+}
+
+impl LeaderState {
+    pub fn progress_mut(&mut self, peer: PeerId) -> Option<&mut Progress> {
+        self.followers.iter_mut().find(|progress| progress.peer == peer)
+    }
+
+    /// Applies `map` to a follower's progress, or returns `default` for an untracked peer such as the leader.
+    pub fn map_progress_or<T>(&self, peer: PeerId, default: T, map: impl Fn(&Progress) -> T) -> T {
+        self.followers.iter().find(|progress| progress.peer == peer).map_or(default, map)
+    }
+
+    /// Tracks exactly `members`, except `me`. Returns the removed peers that had a snapshot in progress.
+    pub fn track_members(&mut self, members: &ConfState, me: PeerId, last: u64, now_ns: u64) -> Vec<PeerId> {
+        let aborted = self.followers.iter().filter(|progress| !members.contains(progress.peer));
+        let aborted = aborted
+            .filter(|progress| matches!(progress.state, ProgressState::Snapshot(_)))
+            .map(|aborted| aborted.peer)
+            .collect();
+        self.followers.retain(|progress| members.contains(progress.peer));
+        for peer in members.all().filter(|peer| *peer != me) {
+            if self.progress_mut(peer).is_none() {
+                self.followers.push(Progress::new(peer, last, now_ns));
+            }
+        }
+        aborted
+    }
+}

@@ -1,0 +1,273 @@
+//! Produces a `Ready`: appends pending records to the WAL, fsyncs once and collects the output.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::log::EntryType;
+use super::message::Message;
+use super::persistence::{encode_group_table, encode_hard_state, entry_record_kind, REMOVED};
+use super::replica::Replica;
+use super::types::{CommittedEntry, GroupId, Notice, Ready};
+use super::MultiRaft;
+use crate::wal::{LogPosition, Record, Wal, WalFiles};
+
+/// Soft limit on payload bytes delivered per group in one `Ready`.
+const MAX_APPLY_BYTES: usize = 16 << 20;
+/// Payload bytes that a leader caches for slightly lagging followers.
+const LEADER_CACHE_BYTES: usize = 4 << 20;
+
+/// An entry appended to the WAL but not yet synced.
+#[derive(Debug, Clone, Copy)]
+struct UnstableEntry {
+    group: GroupId,
+    index: u64,
+    term: u64,
+    offset: u32,
+}
+
+/// Writes and segment removals waiting for the next WAL sync.
+#[derive(Debug, Default)]
+pub struct PendingWrites {
+    unstable: Vec<UnstableEntry>,
+    groups: BTreeSet<GroupId>,
+    /// The active segment as of the last sync.
+    segment: u64,
+    /// Segments up to this one are removed after the next sync, which persists all compacted indexes.
+    pub(super) unreferenced: Option<u64>,
+    /// Forces an fsync: terms and votes ignore the sync interval.
+    must_sync: bool,
+    /// The current WAL failure has been reported.
+    failure_reported: bool,
+}
+
+impl<F: WalFiles> MultiRaft<F> {
+    /// Takes the packets that may be sent before the local fsync, so that leader and followers write in parallel.
+    pub fn take_early_packets(&mut self, now_ns: u64, packets: &mut Vec<(u32, Vec<u8>)>) {
+        self.replicate(now_ns);
+        if self.nodes.has_packets() {
+            self.nodes.take_packets(packets);
+        }
+    }
+
+    /// Persists pending state with one fsync and appends the resulting output to `out`.
+    pub fn ready(&mut self, now_ns: u64, out: &mut Ready) {
+        self.replicate(now_ns);
+        let mut dirty = std::mem::take(&mut self.dirty);
+        self.pending_writes.groups.extend(&dirty);
+        if self.log.fault().is_some() {
+            // Retry all groups that are waiting for the WAL.
+            dirty = self.pending_writes.groups.iter().copied().collect();
+        }
+        if !self.log.is_backing_off(now_ns) {
+            self.append_unstable();
+            self.sync(now_ns);
+        }
+        for &group in &dirty {
+            if let Some(replica) = self.replicas.get_mut(&group) {
+                replica.dirty = false;
+            }
+            self.advance_group(group, now_ns, out);
+        }
+        self.evict(now_ns, out);
+        self.log.maintain(now_ns);
+        for envelope in std::mem::take(&mut self.outbox) {
+            // Drop messages that depend on unsynced state. The peer will retry.
+            if !self.pending_writes.groups.contains(&envelope.group) || matches!(envelope.message, Message::TimeoutNow)
+            {
+                self.nodes.send(&envelope, now_ns);
+            }
+        }
+        out.reads.extend(self.failed_reads.drain(..).map(|(group, read_id)| (group, read_id, None)));
+        out.snapshots.append(&mut self.snapshots);
+        out.members.append(&mut self.changes);
+        out.notices.append(&mut self.notices);
+        if self.nodes.has_packets() {
+            self.nodes.take_packets(&mut out.packets);
+        }
+    }
+
+    /// Appends pending removals, hard states and entries to the WAL.
+    fn append_unstable(&mut self) {
+        for &(group, serial) in &self.removed {
+            self.log.append(&Record { group, serial, kind: REMOVED, index: 0, term: 0, body: &[] });
+        }
+        for group in &self.pending_writes.groups {
+            let Some(replica) = self.replicas.get_mut(group) else { continue };
+            if replica.hard_state_dirty {
+                replica.serial = replica.serial.wrapping_add(1);
+                self.log.append_with(|to| encode_hard_state(replica, replica.serial, to));
+                (replica.hard_state_dirty, replica.persisted_compacted) = (false, replica.log.compacted());
+                self.pending_writes.must_sync = true;
+            }
+            for index in replica.logged + 1..=replica.log.last_index() {
+                let Some(slot) = replica.log.slot(index) else { break };
+                replica.serial = replica.serial.wrapping_add(1);
+                let body = slot.data.as_deref().map_or(&[][..], |data| data);
+                let (serial, kind, term) = (replica.serial, entry_record_kind(slot.entry_type, false), slot.term);
+                let offset = self.log.append(&Record { group: *group, serial, kind, index, term, body });
+                self.pending_writes.unstable.push(UnstableEntry { group: *group, index, term, offset });
+                replica.logged = index;
+            }
+        }
+    }
+
+    /// Syncs the WAL once for all groups.
+    fn sync(&mut self, now_ns: u64) {
+        // The end of the previous run's segment is fixed only once a new segment follows it.
+        let first = self.pending_writes.segment == 0 && self.log.segment_count() > 0;
+        if !self.log.is_pending() && self.log.fault().is_none() && !first {
+            return self.pending_writes.groups.clear();
+        }
+        let (replicas, storage_epoch) = (&self.replicas, self.storage_epoch);
+        let must_sync = std::mem::take(&mut self.pending_writes.must_sync);
+        let written = self.log.sync(now_ns, must_sync, |table| {
+            encode_group_table(storage_epoch, replicas.values().map(|replica| &**replica), table);
+        });
+        let position = match written {
+            Ok(position) => position,
+            Err(fault) => {
+                self.pending_writes.unstable.clear();
+                for group in &self.pending_writes.groups {
+                    if let Some(replica) = self.replicas.get_mut(group) {
+                        (replica.logged, replica.serial, replica.hard_state_dirty) =
+                            (replica.stable, replica.stable_serial, true);
+                    }
+                }
+                if std::mem::replace(&mut self.pending_writes.failure_reported, true) {
+                    self.transfer_all_leadership(now_ns);
+                } else {
+                    self.notices.push(Notice::WriteFailed(fault));
+                }
+                return;
+            }
+        };
+        if std::mem::take(&mut self.pending_writes.failure_reported) {
+            self.notices.push(Notice::Resumed);
+        }
+        self.removed.clear();
+        for UnstableEntry { group, index, term, offset } in self.pending_writes.unstable.drain(..) {
+            let position = LogPosition { segment: position.segment, offset: position.offset + offset };
+            let replica = self.replicas.get_mut(&group);
+            let Some(replica) = replica else { continue };
+            if replica.log.set_position(index, term, position) {
+                self.log.retain(position.segment);
+            }
+            replica.log.drain_released().for_each(|segment| self.log.release(segment));
+        }
+        for group in std::mem::take(&mut self.pending_writes.groups) {
+            if let Some(replica) = self.replicas.get_mut(&group) {
+                (replica.stable, replica.stable_serial) = (replica.logged, replica.serial);
+            }
+        }
+        if std::mem::replace(&mut self.pending_writes.segment, position.segment) != position.segment {
+            self.replicas.values_mut().for_each(|replica| replica.persisted_compacted = replica.log.compacted());
+        }
+        if let Some(unreferenced) = self.pending_writes.unreferenced.take() {
+            self.log.remove_to(unreferenced);
+        }
+    }
+
+    /// Transfers leadership away from this node after repeated WAL failures.
+    fn transfer_all_leadership(&mut self, now_ns: u64) {
+        let led = self.replicas.values().filter(|replica| replica.leader_state().is_some() && !replica.is_singleton());
+        for group in led.map(|replica| replica.group).collect::<Vec<_>>() {
+            self.with_replica(group, now_ns, |replica, ctx| {
+                let transferee = replica.best_transferee(ctx);
+                // Without a transferee, this replica stays leader.
+                let _result = transferee.map(|transferee| replica.transfer_leadership(transferee, ctx));
+            });
+        }
+    }
+
+    /// Advances one group after a sync and collects its output.
+    fn advance_group(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
+        let Some(()) = self.with_replica(group, now_ns, |replica, ctx| replica.advance(ctx)) else { return };
+        self.deliver_committed(group, now_ns, out);
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        out.reads
+            .extend(replica.take_confirmed_reads().into_iter().map(|(read_id, index)| (group, read_id, Some(index))));
+        let role = replica.current_role();
+        if replica.role != Some(role) {
+            replica.role = Some(role);
+            out.roles.push((group, role));
+        }
+        replica.compact(0);
+        replica.log.drain_released().for_each(|segment| self.log.release(segment));
+        let config_index = replica.members.last().map_or(0, |(index, _)| *index);
+        let config_changed = std::mem::replace(&mut replica.tracked_config_index, config_index) != config_index;
+        let has_timer = !replica.quiesced && replica.due_ns < u64::MAX;
+        if has_timer {
+            self.with_timers.insert(group);
+            self.due_ns = self.due_ns.min(replica.due_ns);
+        } else {
+            self.with_timers.remove(&group);
+        }
+        // `with_replica` marked the group dirty again. Keep it so only if work remains.
+        let unsaved = replica.hard_state_dirty || replica.logged < replica.log.last_index();
+        let more = unsaved && self.log.fault().is_none() || replica.has_unapplied();
+        if unsaved {
+            self.pending_writes.groups.insert(group);
+        }
+        replica.dirty = more;
+        if !more {
+            self.dirty.pop();
+        }
+        self.membership_changed |= config_changed;
+    }
+
+    fn deliver_committed(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
+        let Some(replica) = self.replicas.get_mut(&group) else { return };
+        let mut bytes = 0;
+        while replica.has_unapplied() && bytes < MAX_APPLY_BYTES {
+            let index = replica.applying_index + 1;
+            let Some(slot) = replica.log.slot(index) else {
+                // The stream is ahead of the log.
+                replica.applying_index = index;
+                continue;
+            };
+            if slot.entry_type == EntryType::Normal {
+                let (term, position) = (slot.term, slot.position);
+                let cached = slot.data.clone();
+                let Some(data) = cached.or_else(|| self.log.read(position, slot.bytes).map(Arc::new)) else {
+                    self.notices.push(Notice::Corrupt {
+                        segment: position.segment,
+                        from: position.offset.into(),
+                        to: u64::from(position.offset) + u64::from(slot.bytes),
+                    });
+                    if replica.is_singleton() {
+                        self.notices.push(Notice::EntriesLost { group, first: index, last: index });
+                        replica.applying_index = index;
+                        continue;
+                    }
+                    self.with_replica(group, now_ns, |replica, ctx| replica.fence(ctx));
+                    return;
+                };
+                bytes += data.len();
+                out.committed.push(CommittedEntry { group, index, term, data });
+            }
+            replica.applying_index = index;
+        }
+        let cache_limit =
+            if replica.leader_state().is_some() && !replica.is_singleton() { LEADER_CACHE_BYTES } else { 0 };
+        let evictable = replica.applying_index.min(replica.stable);
+        replica.log.evict_cached(evictable.min(replica.min_matched), 0);
+        replica.log.evict_cached(evictable, cache_limit);
+    }
+}
+
+impl PendingWrites {
+    /// Rewrites entries at the end of the WAL.
+    pub(super) fn relocate_entries<F: WalFiles>(&mut self, replica: &mut Replica, indexes: &[u64], log: &mut Wal<F>) {
+        for &index in indexes {
+            let Some(slot) = replica.log.slot(index) else { continue };
+            let data = slot.data.clone().or_else(|| log.read(slot.position, slot.bytes).map(Arc::new));
+            let Some(data) = data else { continue };
+            replica.serial = replica.serial.wrapping_add(1);
+            let (group, term) = (replica.group, slot.term);
+            let (serial, kind) = (replica.serial, entry_record_kind(slot.entry_type, true));
+            let offset = log.append(&Record { group, serial, kind, index, term, body: &data });
+            self.unstable.push(UnstableEntry { group, index, term, offset });
+            self.groups.insert(group);
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Log replication: the entries, heartbeats and snapshot chunks that leaders send.
+
+use std::sync::Arc;
+
+use super::log::{Entry, RaftLog};
+use super::message::{Append, Envelope, InstallSnapshot, Message};
+use super::progress::{LeaderState, Progress, ProgressState};
+use super::replica::{RaftState, Replica};
+use super::snapshot_transfer::start_snapshot;
+use super::transport::Nodes;
+use super::types::{GroupId, Notice, PeerId};
+use super::MultiRaft;
+use crate::wal::{Wal, WalFiles};
+
+/// Soft limit on entry bytes per message; the last entry may exceed it.
+const MESSAGE_BYTES: usize = 512 << 10;
+/// An unacknowledged chunk is resent after this many heartbeat intervals.
+const CHUNK_RETRY_HEARTBEATS: u64 = 8;
+
+/// The leader's fields needed to build messages.
+#[derive(Clone, Copy)]
+struct Sender {
+    group: GroupId,
+    me: PeerId,
+    term: u64,
+    commit: u64,
+    min_matched: u64,
+    now_ns: u64,
+    heartbeat_ns: u64,
+}
+
+impl Sender {
+    fn send(&self, to: PeerId, message: Message, nodes: &mut Nodes) {
+        nodes.send(&Envelope { group: self.group, from: self.me, to, term: self.term, message }, self.now_ns);
+    }
+}
+
+impl<F: WalFiles> MultiRaft<F> {
+    /// Sends pending entries to followers. They need not be durable locally, because the leader counts itself only
+    /// after its fsync.
+    pub(super) fn replicate(&mut self, now_ns: u64) {
+        for &group in &self.dirty {
+            let Some(replica) = self.replicas.get_mut(&group) else { continue };
+            let Replica { me, term, commit, min_matched, log: entries, state, .. } = &mut **replica;
+            let RaftState::Leader(leader_state) = state else { continue };
+            let heartbeat_ns = self.settings.heartbeat_ns;
+            let sender = Sender {
+                group,
+                me: *me,
+                term: *term,
+                commit: *commit,
+                min_matched: *min_matched,
+                now_ns,
+                heartbeat_ns,
+            };
+            let LeaderState { followers, round, send_heartbeat, .. } = &mut **leader_state;
+            let send_heartbeat = std::mem::take(send_heartbeat);
+            for progress in followers {
+                let result = send(&sender, progress, entries, *round, send_heartbeat, (&mut self.log, &mut self.nodes));
+                let needs_snapshot = result.is_err() || progress.next <= entries.compacted();
+                if needs_snapshot
+                    && self.nodes.is_alive(progress.peer.node, now_ns)
+                    && !matches!(progress.state, ProgressState::Snapshot(_))
+                {
+                    self.notices.extend(result.err());
+                    start_snapshot(group, progress, &mut self.snapshots);
+                }
+            }
+        }
+    }
+}
+
+/// Sends one follower as much as flow control allows. The error identifies an unreadable WAL range.
+fn send<F: WalFiles>(
+    sender: &Sender,
+    progress: &mut Progress,
+    entries: &RaftLog,
+    round: u64,
+    mut send_heartbeat: bool,
+    (log, nodes): (&mut Wal<F>, &mut Nodes),
+) -> Result<(), Notice> {
+    if let ProgressState::Snapshot(snapshot) = &mut progress.state {
+        let due_ns = snapshot.sent_ns + CHUNK_RETRY_HEARTBEATS * sender.heartbeat_ns;
+        if let Some((data, last)) = snapshot.chunk.as_ref().filter(|_| snapshot.sent_ns == 0 || sender.now_ns >= due_ns)
+        {
+            let chunk = InstallSnapshot {
+                index: snapshot.index,
+                index_term: snapshot.term,
+                members: snapshot.members.clone(),
+                number: snapshot.number,
+                last: *last,
+                data: data.clone(),
+            };
+            snapshot.sent_ns = sender.now_ns.max(1);
+            sender.send(progress.peer, Message::InstallSnapshot(chunk), nodes);
+        }
+    }
+    let is_alive = nodes.is_alive(progress.peer.node, sender.now_ns);
+    // If the next entry is compacted, heartbeats refer to the compacted index instead.
+    let is_behind = progress.next <= entries.compacted();
+    while send_heartbeat || !is_behind && is_alive && progress.can_send() && progress.next <= entries.last_index() {
+        let prev = if is_behind { entries.compacted() } else { progress.next - 1 };
+        let mut append = Append {
+            prev,
+            prev_term: entries.term(prev).unwrap_or(0),
+            commit: sender.commit,
+            matched: progress.matched,
+            min_matched: sender.min_matched,
+            round,
+            entries: Vec::new(),
+        };
+        let mut bytes = 0;
+        if is_alive && !is_behind && progress.can_send() {
+            while let Some(slot) =
+                entries.slot(prev + 1 + append.entries.len() as u64).filter(|_| bytes < MESSAGE_BYTES)
+            {
+                let data = match &slot.data {
+                    Some(data) => data.clone(),
+                    None => Arc::new(log.read(slot.position, slot.bytes).ok_or(Notice::Corrupt {
+                        segment: slot.position.segment,
+                        from: slot.position.offset.into(),
+                        to: u64::from(slot.position.offset) + u64::from(slot.bytes),
+                    })?),
+                };
+                bytes += data.len() + 16;
+                append.entries.push(Entry { term: slot.term, entry_type: slot.entry_type, data });
+            }
+        }
+        progress.sent_commit = sender.commit;
+        progress.record_sent(prev + append.entries.len() as u64, bytes);
+        sender.send(progress.peer, Message::Append(append), nodes);
+        send_heartbeat = false;
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! Snapshot transfer to followers that are too far behind for log replication.
+
+use std::sync::Arc;
+
+use super::membership::ConfState;
+use super::message::{InstallSnapshot, Message};
+use super::progress::{OutgoingSnapshot, Progress, ProgressState};
+use super::replica::{Context, IncomingSnapshot, Replica};
+use super::types::{GroupId, PeerId, SnapshotChunk, SnapshotEvent};
+
+impl Context<'_> {
+    /// Notifies the stream that the snapshots for `peers` are no longer needed.
+    pub fn abort_snapshots(&mut self, group: GroupId, peers: Vec<PeerId>) {
+        self.snapshots.extend(peers.into_iter().map(|to| SnapshotEvent::Aborted { group, to }));
+    }
+}
+
+/// Chunk number in a `SnapshotAck` that asks the leader to restart the transfer.
+const RESTART: u32 = u32::MAX;
+
+/// Switches a follower to the snapshot state and requests chunk 0 from the stream.
+pub fn start_snapshot(group: GroupId, progress: &mut Progress, events: &mut Vec<SnapshotEvent>) {
+    progress.state = ProgressState::Snapshot(OutgoingSnapshot {
+        index: 0,
+        term: 0,
+        members: ConfState::default(),
+        number: 0,
+        chunk: None,
+        sent_ns: 0,
+    });
+    events.push(SnapshotEvent::ChunkRequested { group, to: progress.peer, number: 0 });
+}
+
+impl Replica {
+    /// Queues a chunk supplied by the stream.
+    pub fn send_snapshot_chunk(&mut self, to: PeerId, chunk: SnapshotChunk) {
+        let SnapshotChunk { number, index, last, data } = chunk;
+        let (term, members) = (self.log.term(index), self.members_at(index).clone());
+        let committed = index <= self.commit;
+        let Some(progress) = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(to)) else {
+            return;
+        };
+        let ProgressState::Snapshot(snapshot) = &mut progress.state else { return };
+        if snapshot.number != number || snapshot.chunk.is_some() {
+            return;
+        }
+        if number == 0 {
+            let Some(term) = term.filter(|_| committed && index > 0) else { return };
+            (snapshot.index, snapshot.term, snapshot.members) = (index, term, members);
+        }
+        snapshot.chunk = Some((Arc::new(data), last));
+        snapshot.sent_ns = 0;
+    }
+
+    /// Returns the follower to probing, because the stream cannot complete the snapshot.
+    pub fn restart_snapshot(&mut self, to: PeerId) {
+        let progress = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(to));
+        if let Some(progress) = progress.filter(|progress| matches!(progress.state, ProgressState::Snapshot(_))) {
+            progress.become_probe(progress.next);
+        }
+    }
+
+    pub(super) fn handle_snapshot_ack(&mut self, from: PeerId, index: u64, number: u32, ctx: &mut Context<'_>) {
+        let group = self.group;
+        let Some(progress) = self.leader_state_mut().and_then(|leader_state| leader_state.progress_mut(from)) else {
+            return;
+        };
+        progress.last_contact_ns = ctx.now_ns;
+        let ProgressState::Snapshot(snapshot) = &mut progress.state else { return };
+        if snapshot.index == index && number == RESTART {
+            progress.become_probe(progress.next);
+            return ctx.abort_snapshots(group, vec![from]);
+        }
+        if snapshot.index != index || snapshot.number != number {
+            return;
+        }
+        match snapshot.chunk.take() {
+            Some((_, true)) => {
+                progress.matched = progress.matched.max(index);
+                progress.become_probe(index + 1);
+            }
+            Some((_, false)) => {
+                snapshot.number += 1;
+                ctx.snapshots.push(SnapshotEvent::ChunkRequested { group, to: from, number: snapshot.number });
+            }
+            None => {}
+        }
+    }
+
+    pub(super) fn handle_install_snapshot(&mut self, leader: PeerId, chunk: InstallSnapshot, ctx: &mut Context<'_>) {
+        let InstallSnapshot { index, index_term, members, number, last, data } = chunk;
+        if index <= self.commit {
+            // The log has caught up in the meantime. Committed entries always match the leader's.
+            return self.send(leader, Message::AppendAccepted { matched: self.commit, round: 0 }, ctx);
+        }
+        let current =
+            self.incoming_snapshot.as_ref().filter(|incoming| incoming.leader == leader && incoming.index == index);
+        match current {
+            Some(incoming) if incoming.number == number => {
+                if !incoming.busy {
+                    self.send(leader, Message::SnapshotAck { index, number }, ctx);
+                }
+                return;
+            }
+            Some(incoming) if incoming.number + 1 == number && !incoming.busy => {}
+            _ if number == 0 => {}
+            Some(_) => return,
+            // This process missed the start of the transfer.
+            None => return self.send(leader, Message::SnapshotAck { index, number: RESTART }, ctx),
+        }
+        self.incoming_snapshot =
+            Some(IncomingSnapshot { leader, index, term: index_term, members, number, last, busy: true });
+        let data = Arc::unwrap_or_clone(data);
+        ctx.snapshots.push(SnapshotEvent::ChunkReceived { group: self.group, index, number, last, data });
+    }
+
+    /// Acknowledges a chunk that the stream has stored. After the last one, the snapshot is installed.
+    pub fn ack_snapshot_chunk(&mut self, number: u32, ctx: &mut Context<'_>) {
+        let Some(incoming) =
+            self.incoming_snapshot.as_mut().filter(|incoming| incoming.number == number && incoming.busy)
+        else {
+            return;
+        };
+        incoming.busy = false;
+        let IncomingSnapshot { leader, index, last, .. } = *incoming;
+        if let Some(incoming) = self.incoming_snapshot.take_if(|_| last) {
+            // No entries were delivered during the transfer, so the stream is exactly at `index`.
+            (self.applying_index, self.checkpoint) = (index, index);
+            if index > self.commit {
+                self.log.reset(index, incoming.term);
+                self.members = vec![(index, incoming.members)];
+                (self.commit, self.logged, self.stable) = (index, index, index);
+                self.hard_state_dirty = true;
+            }
+        }
+        self.send(leader, Message::SnapshotAck { index, number }, ctx);
+    }
+}

@@ -1,0 +1,305 @@
+//! Tests of the `MultiRaft` API. The simulator covers random faults.
+
+use super::*;
+use crate::wal::memory::MemoryFiles;
+use crate::wal::{FileError, PREAMBLE_BYTES};
+
+const MS: u64 = 1_000_000;
+
+struct Cluster {
+    nodes: Vec<MultiRaft<MemoryFiles>>,
+    outputs: Vec<Ready>,
+    now_ns: u64,
+    packets: usize,
+}
+
+impl Cluster {
+    fn new(count: u32) -> Self {
+        let open =
+            |node| MultiRaft::open(MemoryFiles::default(), RaftConfig::new(node, u64::from(node)), MS).unwrap().0;
+        let nodes: Vec<_> = (1..=count).map(open).collect();
+        let outputs = nodes.iter().map(|_| Ready::default()).collect();
+        Self { nodes, outputs, now_ns: MS, packets: 0 }
+    }
+
+    fn create(&mut self, group: GroupId) {
+        let initial_voters: Vec<PeerId> = self.nodes.iter().map(|node| node.peer_id()).collect();
+        self.nodes.iter_mut().for_each(|node| node.create(group, &initial_voters, self.now_ns));
+    }
+
+    /// Advances the clock by `ms` milliseconds, delivering all packets.
+    fn run(&mut self, ms: u64) {
+        let until_ns = self.now_ns + ms * MS;
+        while self.now_ns < until_ns {
+            self.now_ns += MS;
+            let mut packets = Vec::new();
+            for (node, ready) in self.nodes.iter_mut().zip(&mut self.outputs) {
+                node.tick(self.now_ns);
+                if node.next_due_ns().is_some_and(|due_ns| due_ns <= self.now_ns) {
+                    node.ready(self.now_ns, ready);
+                    packets.append(&mut ready.packets);
+                }
+            }
+            self.packets += packets.len();
+            for (to, packet) in packets {
+                self.nodes[to as usize - 1].step(&packet, self.now_ns);
+            }
+        }
+    }
+
+    fn leader(&self, group: GroupId) -> usize {
+        let leads = |node: &MultiRaft<_>| node.status(group, self.now_ns).is_some_and(|status| status.is_leader);
+        self.nodes.iter().position(leads).unwrap()
+    }
+}
+
+#[test]
+fn single_replica_commits_immediately() {
+    let files = MemoryFiles::default();
+    let (mut groups, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
+    groups.create(7, &[groups.peer_id()], 1);
+    let mut ready = Ready::default();
+    groups.ready(1, &mut ready);
+    assert_eq!(ready.roles, [(7, Role::Leader)]);
+    let syncs = files.syncs();
+    for at in 0..10 {
+        let index = groups.propose(7, vec![at], 2).unwrap();
+        ready = Ready::default();
+        groups.ready(2, &mut ready);
+        assert_eq!(ready.committed.iter().map(|entry| (entry.index, entry.data[0])).collect::<Vec<_>>(), [(index, at)]);
+    }
+    assert_eq!(files.syncs(), syncs + 10);
+    drop(groups);
+    let (mut groups, found) = MultiRaft::open(files, RaftConfig::new(1, 2), 3).unwrap();
+    assert_eq!((found[0].group, found[0].last), (7, 11));
+    groups.start(7, 5, 3);
+    ready = Ready::default();
+    groups.ready(3, &mut ready);
+    assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), (6..=11).collect::<Vec<_>>());
+    assert_eq!(ready.roles, [(7, Role::Leader)]);
+}
+
+#[test]
+fn full_disk_rejects_proposals_until_space_is_freed() {
+    let files = MemoryFiles::default();
+    let (mut groups, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
+    groups.create(7, &[groups.peer_id()], 1);
+    let mut ready = Ready::default();
+    groups.ready(1, &mut ready);
+    files.set_full(true);
+    let index = groups.propose(7, vec![1], 2).unwrap();
+    groups.ready(2, &mut ready);
+    assert_eq!(ready.notices, [Notice::WriteFailed(FileError::Full)]);
+    assert_eq!(groups.propose(7, vec![2], 3), Err(RaftError::Wal(FileError::Full)));
+    files.set_full(false);
+    let retry_ns = groups.next_due_ns().unwrap().max(1000 * MS);
+    groups.ready(retry_ns, &mut ready);
+    assert_eq!(ready.notices.last(), Some(&Notice::Resumed));
+    assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), [index]);
+}
+
+#[test]
+fn idle_groups_quiesce() {
+    let mut cluster = Cluster::new(3);
+    (0..1000).for_each(|group| cluster.create(group));
+    cluster.run(5000);
+    assert!((0..1000).all(|group| cluster.leader(group) < 3));
+    let led = |cluster: &Cluster, node| (0..1000).filter(|group| cluster.leader(*group) == node).count();
+    assert!((0..3).all(|node| led(&cluster, node) > 100), "leaders are spread over the nodes");
+    cluster.packets = 0;
+    cluster.run(3000);
+    // Six directed node pairs, one heartbeat every 150 ms.
+    assert!(cluster.packets <= 6 * 21, "{} packets", cluster.packets);
+    let leader = cluster.leader(5);
+    let index = cluster.nodes[leader].propose(5, b"awake".to_vec(), cluster.now_ns).unwrap();
+    cluster.run(500);
+    assert!(cluster.outputs.iter().all(|ready| ready.committed.iter().any(|entry| entry.index == index)));
+}
+
+#[test]
+fn quiesced_leader_steps_down_without_quorum() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(1);
+    cluster.run(5000);
+    let alone = cluster.leader(1);
+    for _ in 0..5000 {
+        cluster.now_ns += MS;
+        cluster.nodes[alone].tick(cluster.now_ns);
+        cluster.nodes[alone].ready(cluster.now_ns, &mut cluster.outputs[alone]);
+    }
+    assert_eq!(cluster.nodes[alone].status(1, cluster.now_ns).map(|status| status.is_leader), Some(false));
+}
+
+#[test]
+fn leadership_transfer_skips_election_timeout() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(1);
+    cluster.run(3000);
+    let leader = cluster.leader(1);
+    let transferee = (leader + 1) % 3;
+    let to = cluster.nodes[transferee].peer_id();
+    cluster.nodes[leader].transfer_leadership(1, to, cluster.now_ns).unwrap();
+    cluster.run(20);
+    assert_eq!(cluster.nodes[transferee].status(1, cluster.now_ns).map(|status| status.is_leader), Some(true));
+}
+
+#[test]
+fn node_rejoins_after_losing_wal() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(1);
+    cluster.run(3000);
+    let (leader, now_ns) = (cluster.leader(1), cluster.now_ns);
+    let lost = (leader + 1) % 3;
+    let initial_voters: Vec<PeerId> = cluster.nodes.iter().map(|node| node.peer_id()).collect();
+    cluster.nodes[leader].propose(1, b"before".to_vec(), now_ns).unwrap();
+    let settings = RaftConfig::new(lost as u32 + 1, 99);
+    cluster.nodes[lost] = MultiRaft::open(MemoryFiles::default(), settings, now_ns).unwrap().0;
+    cluster.outputs[lost] = Ready::default();
+    assert_ne!(cluster.nodes[lost].peer_id(), initial_voters[lost]);
+    cluster.nodes[lost].create(1, &initial_voters, now_ns);
+    cluster.run(3000);
+    let rejoined = cluster.nodes[lost].peer_id();
+    assert!(cluster.outputs[leader].members.iter().any(|change| change.voters.contains(&rejoined)));
+    assert!(cluster.outputs[lost].committed.iter().any(|entry| *entry.data == b"before"));
+}
+
+#[test]
+fn leader_with_failed_disk_transfers_leadership() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(1);
+    cluster.run(3000);
+    let leader = cluster.leader(1);
+    cluster.nodes[leader].files().set_full(true);
+    cluster.nodes[leader].propose(1, b"lost?".to_vec(), cluster.now_ns).unwrap();
+    cluster.run(1000);
+    let next =
+        (0..3).find(|at| *at != leader && cluster.nodes[*at].status(1, cluster.now_ns).unwrap().is_leader).unwrap();
+    let index = cluster.nodes[next].propose(1, b"more".to_vec(), cluster.now_ns).unwrap();
+    cluster.nodes[leader].files().set_full(false);
+    cluster.run(2000);
+    for ready in &cluster.outputs {
+        let data: Vec<&[u8]> = ready.committed.iter().map(|entry| entry.data.as_slice()).collect();
+        assert_eq!((data, ready.committed[1].index), (vec![&b"lost?"[..], b"more"], index));
+    }
+}
+
+#[test]
+fn group_without_checkpoint_does_not_pin_wal() {
+    let files = MemoryFiles::default();
+    let mut settings = RaftConfig::new(1, 1);
+    (settings.segment_bytes, settings.segments_kept) = (32 << 10, 2);
+    let (mut groups, _) = MultiRaft::open(files.clone(), settings.clone(), 1).unwrap();
+    let mut ready = Ready::default();
+    (1..=2).for_each(|group| groups.create(group, &[groups.peer_id()], 1));
+    groups.ready(1, &mut ready);
+    let kept = groups.propose(1, b"kept".to_vec(), 1).unwrap();
+    for at in 0..1000 {
+        let index = groups.propose(2, vec![0; 1000], 1 + at).unwrap();
+        groups.ready(1 + at, &mut ready);
+        groups.set_checkpoint(2, index, 1 + at);
+    }
+    assert!(ready.needs_checkpoint.contains(&1), "expected a checkpoint request");
+    assert!(files.files.lock().unwrap().len() <= 7, "{:?}", files.files.lock().unwrap().keys());
+    let (mut groups, _) = MultiRaft::open(files, settings, 2000).unwrap();
+    groups.start(1, 0, 2000);
+    ready = Ready::default();
+    groups.ready(2000, &mut ready);
+    let found: Vec<_> = ready.committed.iter().map(|entry| (entry.index, entry.data.as_slice())).collect();
+    assert_eq!((found, ready.notices), (vec![(kept, &b"kept"[..])], vec![]));
+}
+
+/// Flips a bit in the nth non-zero byte of the last segment with records. Returns false if there is no such byte.
+fn flip_bit(files: &MemoryFiles, number: usize) -> bool {
+    let is_written = |content: &&mut Vec<u8>| {
+        content.len() > PREAMBLE_BYTES && content[PREAMBLE_BYTES..].iter().any(|byte| *byte != 0)
+    };
+    let mut files = files.files.lock().unwrap();
+    let byte = files.values_mut().rev().find(is_written).and_then(|content| {
+        let mut written = content.iter_mut().filter(|byte| **byte != 0);
+        written.nth(number)
+    });
+    byte.map(|byte| *byte ^= 1).is_some()
+}
+
+/// Restarts node 3 as the server would: it joins the meta group only if the WAL has lost it.
+fn restart_node(cluster: &mut Cluster, files: MemoryFiles) {
+    let (mut groups, found) = MultiRaft::open(files, RaftConfig::new(3, cluster.now_ns), cluster.now_ns).unwrap();
+    for group in 0..2 {
+        let is_known = found.iter().any(|found| found.group == group && !found.members.is_empty());
+        if group > 0 || !is_known {
+            groups.join(group, &[1, 2, 3], cluster.now_ns);
+        }
+        groups.start(group, 0, cluster.now_ns);
+    }
+    (cluster.nodes[2], cluster.outputs[2]) = (groups, Ready::default());
+}
+
+#[test]
+fn replica_recovers_from_any_wal_bit_flip() {
+    for at in (0..).step_by(13) {
+        let (mut cluster, files) = (Cluster::new(3), MemoryFiles::default());
+        cluster.nodes[2] = MultiRaft::open(files.clone(), RaftConfig::new(3, 3), MS).unwrap().0;
+        cluster.create(1);
+        // One node bootstraps the meta group and adds the others.
+        let first_voter = cluster.nodes[2].peer_id();
+        cluster.nodes[2].create(0, &[first_voter], MS);
+        (0..2).for_each(|node| cluster.nodes[node].join(0, &[3], MS));
+        cluster.run(500);
+        cluster.nodes[2].change_members(0, 1, &[1, 2, 3], cluster.now_ns).unwrap();
+        cluster.run(2000);
+        // After a restart, the new segment starts with a full group table.
+        restart_node(&mut cluster, files.clone());
+        cluster.run(2000);
+        for _ in 0..3 {
+            let leader = cluster.leader(1);
+            cluster.nodes[leader].propose(1, b"kept".to_vec(), cluster.now_ns).unwrap();
+            cluster.run(50);
+        }
+        if !flip_bit(&files, at) {
+            return;
+        }
+        restart_node(&mut cluster, files);
+        cluster.run(5000);
+        for group in 0..2 {
+            let leader = cluster.leader(group);
+            let status = cluster.nodes[leader].status(group, cluster.now_ns).unwrap();
+            assert!(status.followers.iter().all(|follower| follower.lag == 0), "byte {at}: {status:?}");
+            let transferee = status.voters.iter().copied().find(|peer| peer.node == 3).unwrap();
+            cluster.nodes[leader].transfer_leadership(group, transferee, cluster.now_ns).unwrap();
+            cluster.run(50);
+            let status = cluster.nodes[2].status(group, cluster.now_ns).unwrap();
+            assert!(status.is_leader, "byte {at}, group {group}: {status:?}");
+        }
+        let kept = cluster.outputs[2].committed.iter().filter(|entry| *entry.data == b"kept").count();
+        assert_eq!(kept, 3, "byte {at}");
+    }
+}
+
+#[test]
+fn single_replica_loses_at_most_the_corrupt_entry() {
+    for at in (0..).step_by(3) {
+        let files = MemoryFiles::default();
+        for start in 0..2 {
+            let (mut groups, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1 + start), 1).unwrap();
+            groups.create(7, &[groups.peer_id()], 1);
+            groups.start(7, 0, 1);
+            for _ in 0..3 {
+                groups.ready(1, &mut Ready::default());
+                groups.propose(7, b"kept".to_vec(), 1).unwrap();
+            }
+            groups.ready(1, &mut Ready::default());
+            groups.close(1);
+        }
+        if !flip_bit(&files, at) {
+            return;
+        }
+        let (mut groups, _) = MultiRaft::open(files, RaftConfig::new(1, 5), 2).unwrap();
+        groups.create(7, &[groups.peer_id()], 2);
+        groups.start(7, 0, 2);
+        let mut ready = Ready::default();
+        groups.ready(2, &mut ready);
+        let kept = ready.committed.iter().filter(|entry| *entry.data == b"kept").count();
+        let is_reported = ready.notices.iter().any(|notice| matches!(notice, Notice::Corrupt { .. }));
+        assert!(kept == 6 || kept == 5 && is_reported, "byte {at}: {kept} kept, {:?}", ready.notices);
+    }
+}

@@ -1,0 +1,212 @@
+//! Node liveness and packet framing. Messages of all groups to one node share packets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::codec::{Reader, Writer};
+use super::message::Envelope;
+
+/// A new packet is started once the current one exceeds this size.
+const PACKET_BYTES: usize = 256 << 10;
+/// Checksum, node, incarnation, meta group id, and whether the disk is full.
+const HEADER_BYTES: usize = 21;
+
+#[derive(Debug, Default)]
+struct Node {
+    last_contact_ns: Option<u64>,
+    /// Changes each time the node's process starts.
+    incarnation: u32,
+    last_sent_ns: u64,
+    /// The node shares a group with this one and needs heartbeats.
+    shares_group: bool,
+    packets: Vec<Vec<u8>>,
+}
+
+/// How a received packet changes its sender's liveness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LivenessChange {
+    /// The node was already alive.
+    Unchanged,
+    /// The node is new or had timed out.
+    Reconnected,
+    /// The node's process restarted and lost its volatile state.
+    Restarted,
+}
+
+/// Liveness and outgoing packets of the peer nodes.
+#[derive(Debug)]
+pub struct Nodes {
+    me: u32,
+    incarnation: u32,
+    /// A node is considered down after this long without a packet.
+    timeout_ns: u64,
+    peers: BTreeMap<u32, Node>,
+    /// Identifies the meta group; 0 while unknown. Group numbers of another meta group mean other streams.
+    pub meta_id: u64,
+    /// Nodes that the operator has removed.
+    pub removed: BTreeSet<u32>,
+    /// Nodes whose disk is full, this one included.
+    full: BTreeSet<u32>,
+}
+
+impl Nodes {
+    pub fn new(me: u32, incarnation: u32, timeout_ns: u64) -> Self {
+        Self {
+            me,
+            incarnation,
+            timeout_ns,
+            peers: BTreeMap::new(),
+            meta_id: 0,
+            removed: BTreeSet::new(),
+            full: BTreeSet::new(),
+        }
+    }
+
+    /// Returns whether `node` is this node or sent a packet within the timeout.
+    pub fn is_alive(&self, node: u32, now_ns: u64) -> bool {
+        let last_contact_ns = self.peers.get(&node).and_then(|peers| peers.last_contact_ns);
+        node == self.me || last_contact_ns.is_some_and(|last_contact_ns| now_ns < last_contact_ns + self.timeout_ns)
+    }
+
+    /// Returns when the node's last packet arrived, or 0 if none has.
+    pub fn last_contact_ns(&self, node: u32) -> u64 {
+        self.peers.get(&node).and_then(|peers| peers.last_contact_ns).unwrap_or(0)
+    }
+
+    pub fn is_full(&self, node: u32) -> bool {
+        self.full.contains(&node)
+    }
+
+    pub fn set_full(&mut self, node: u32, is_full: bool) {
+        match is_full {
+            true => self.full.insert(node),
+            false => self.full.remove(&node),
+        };
+    }
+
+    /// Returns the nodes that timed out after `before_ns`.
+    pub fn timed_out_since(&self, before_ns: u64, now_ns: u64) -> Vec<u32> {
+        let nodes =
+            self.peers.iter().filter(|(node, _)| self.is_alive(**node, before_ns) && !self.is_alive(**node, now_ns));
+        nodes.map(|(node, _)| *node).collect()
+    }
+
+    /// Sets the nodes that share a group with this one.
+    pub fn set_peers(&mut self, nodes: impl Iterator<Item = u32>) {
+        self.peers.values_mut().for_each(|peers| peers.shares_group = false);
+        for node in nodes.filter(|node| *node != self.me) {
+            self.peers.entry(node).or_default().shares_group = true;
+        }
+    }
+
+    /// Queues a message for its destination node.
+    pub fn send(&mut self, envelope: &Envelope, now_ns: u64) {
+        // Drop messages to an earlier storage epoch of this node.
+        if envelope.to.node == self.me {
+            return;
+        }
+        let bytes = self.packet(envelope.to.node, now_ns);
+        envelope.encode(bytes);
+    }
+
+    fn packet(&mut self, node: u32, now_ns: u64) -> &mut Vec<u8> {
+        let peers = self.peers.entry(node).or_default();
+        peers.last_sent_ns = now_ns;
+        if peers.packets.last().is_none_or(|packet| packet.len() > PACKET_BYTES) {
+            let mut packet = vec![0; 4];
+            let mut to = Writer(&mut packet);
+            to.u32(self.me);
+            to.u32(self.incarnation);
+            to.u64(self.meta_id);
+            to.u8(self.full.contains(&self.me).into());
+            peers.packets.push(packet);
+        }
+        let last = peers.packets.len() - 1;
+        &mut peers.packets[last]
+    }
+
+    /// Queues an empty packet for each peer that was sent nothing for `heartbeat_ns`. Returns when the next one is due.
+    pub fn send_heartbeats(&mut self, now_ns: u64, heartbeat_ns: u64) -> Option<u64> {
+        let due: Vec<u32> = self.peers.iter().filter(|(_, node)| node.shares_group).map(|(node, _)| *node).collect();
+        for node in &due {
+            if self
+                .peers
+                .get(node)
+                .is_some_and(|peers| now_ns >= peers.last_sent_ns + heartbeat_ns || peers.last_sent_ns == 0)
+            {
+                self.packet(*node, now_ns.max(1));
+            }
+        }
+        due.iter().filter_map(|node| self.peers.get(node)).map(|peers| peers.last_sent_ns + heartbeat_ns).min()
+    }
+
+    pub fn has_packets(&self) -> bool {
+        self.peers.values().any(|node| !node.packets.is_empty())
+    }
+
+    /// Checksums the queued packets and moves them to `to`.
+    pub fn take_packets(&mut self, to: &mut Vec<(u32, Vec<u8>)>) {
+        for (node, peers) in &mut self.peers {
+            for mut packet in peers.packets.drain(..) {
+                let checksum = crc32c::crc32c(&packet[4..]);
+                packet[..4].copy_from_slice(&checksum.to_le_bytes());
+                to.push((*node, packet));
+            }
+        }
+    }
+
+    /// Parses a packet header and returns the sender, its liveness change and a reader for the messages. Returns `None`
+    /// for a corrupt or foreign packet.
+    pub fn receive<'a>(&mut self, packet: &'a [u8], now_ns: u64) -> Option<(u32, LivenessChange, Reader<'a>)> {
+        let mut reader = Reader(packet);
+        let checksum = reader.u32()?;
+        if crc32c::crc32c(packet.get(4..)?) != checksum {
+            return None;
+        }
+        let (node, incarnation, meta_id, is_full) = (reader.u32()?, reader.u32()?, reader.u64()?, reader.u8()? > 0);
+        debug_assert_eq!(packet.len() - reader.0.len(), HEADER_BYTES);
+        if node == self.me || (meta_id != self.meta_id && meta_id != 0 && self.meta_id != 0) {
+            return None;
+        }
+        self.set_full(node, is_full);
+        let alive = self.is_alive(node, now_ns);
+        let peers = self.peers.entry(node).or_default();
+        let change = match peers.last_contact_ns {
+            Some(_) if peers.incarnation != incarnation => LivenessChange::Restarted,
+            Some(_) if alive => LivenessChange::Unchanged,
+            _ => LivenessChange::Reconnected,
+        };
+        (peers.last_contact_ns, peers.incarnation) = (Some(now_ns), incarnation);
+        Some((node, change, reader))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn heartbeats_track_liveness() {
+        let (mut one, mut two) = (Nodes::new(1, 10, 100), Nodes::new(2, 20, 100));
+        one.set_peers([1, 2].into_iter());
+        let mut packets = Vec::new();
+        assert_eq!(one.send_heartbeats(5, 30), Some(35));
+        one.take_packets(&mut packets);
+        one.send_heartbeats(20, 30);
+        assert!(!one.has_packets() && packets.len() == 1 && packets[0].0 == 2);
+        let receive = |two: &mut Nodes, packet: &[u8], now_ns| {
+            two.receive(packet, now_ns).map(|(node, change, _)| (node, change))
+        };
+        assert_eq!(receive(&mut two, &packets[0].1, 50), Some((1, LivenessChange::Reconnected)));
+        assert_eq!(receive(&mut two, &packets[0].1, 60), Some((1, LivenessChange::Unchanged)));
+        assert!(two.is_alive(1, 159) && !two.is_alive(1, 160));
+        assert_eq!(two.timed_out_since(159, 161), [1]);
+        assert_eq!(receive(&mut two, &packets[0].1, 500), Some((1, LivenessChange::Reconnected)));
+        let mut restarted = Nodes::new(1, 11, 100);
+        restarted.set_peers([2].into_iter());
+        restarted.send_heartbeats(5, 30);
+        restarted.take_packets(&mut packets);
+        assert_eq!(receive(&mut two, &packets[1].1, 501), Some((1, LivenessChange::Restarted)));
+        packets[1].1[5] ^= 1;
+        assert_eq!(receive(&mut two, &packets[1].1, 502), None);
+    }
+}

@@ -1,0 +1,101 @@
+//! Read cache for block files.
+//!
+//! Random reads load a small page. Sequential reads load a larger one each time.
+
+use super::compression;
+use super::files::{BlockStorage, StorageError};
+
+/// Minimum and maximum read size.
+const PAGE_MIN: usize = 4 << 10;
+const PAGE_MAX: usize = 256 << 10;
+/// Number of cached pages, and so of readers that do not evict each other.
+const PAGES_MAX: usize = 8;
+
+#[derive(Debug, Default)]
+struct Page {
+    block: u64,
+    start: u64,
+    bytes: Vec<u8>,
+    last_used: u64,
+}
+
+impl Page {
+    fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+}
+
+/// An LRU cache of block ranges.
+#[derive(Debug, Default)]
+pub(super) struct ReadCache {
+    list: Vec<Page>,
+    clock: u64,
+}
+
+impl ReadCache {
+    /// Returns `length` bytes of a block at `offset`, reading ahead no further than `block_end`.
+    #[inline]
+    pub(super) fn get<B: BlockStorage>(
+        &mut self,
+        blocks: &B,
+        (block, block_end, compressed): (u64, u64, bool),
+        offset: u64,
+        length: usize,
+    ) -> Result<&[u8], StorageError> {
+        self.clock += 1;
+        let end = offset + length as u64;
+        let contains = |page: &Page| page.block == block && page.start <= offset && end <= page.end();
+        let at = match self.list.iter().position(contains) {
+            Some(at) => at,
+            None => self.read(blocks, (block, block_end, compressed), offset, length)?,
+        };
+        let page = self.list.get_mut(at).ok_or(StorageError::Missing)?;
+        page.last_used = self.clock;
+        let from = (offset - page.start) as usize;
+        page.bytes.get(from..from + length).ok_or(StorageError::Missing)
+    }
+
+    #[cold]
+    fn read<B: BlockStorage>(
+        &mut self,
+        blocks: &B,
+        (block, block_end, compressed): (u64, u64, bool),
+        offset: u64,
+        length: usize,
+    ) -> Result<usize, StorageError> {
+        let is_sequential =
+            |page: &Page| page.block == block && (offset..=offset + length as u64).contains(&page.end());
+        let (at, read_ahead) = match self.list.iter().position(is_sequential) {
+            Some(at) => (at, self.list.get(at).map_or(0, |page| page.bytes.len() * 4)),
+            None if self.list.len() < PAGES_MAX => {
+                self.list.push(Page::default());
+                (self.list.len() - 1, PAGE_MIN)
+            }
+            None => (self.oldest(), PAGE_MIN),
+        };
+        let size = read_ahead.clamp(PAGE_MIN, PAGE_MAX).max(length).min(block_end.saturating_sub(offset) as usize);
+        let page = self.list.get_mut(at).ok_or(StorageError::Missing)?;
+        page.bytes.resize(size, 0);
+        (page.block, page.start) = (block, offset);
+        if let Err(fault) = compression::read(blocks, (block, compressed), offset, &mut page.bytes) {
+            page.bytes.clear();
+            return Err(fault);
+        }
+        Ok(at)
+    }
+
+    fn oldest(&self) -> usize {
+        let oldest = self.list.iter().enumerate().min_by_key(|(_, page)| page.last_used);
+        oldest.map_or(0, |(at, _)| at)
+    }
+
+    /// Drops a block's cached pages.
+    pub(super) fn invalidate(&mut self, block: u64) {
+        self.list.retain(|page| page.block != block);
+    }
+
+    /// Frees all cached pages.
+    pub(super) fn clear(&mut self) {
+        self.list = Vec::new();
+    }
+}

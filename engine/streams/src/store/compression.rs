@@ -1,0 +1,145 @@
+//! S2 compression of full blocks. The compressed file replaces the plain one.
+//!
+//! The layout is `[magic][u32 parts][u32 end of each part][u32 checksum]`, then the parts. Each part holds up to
+//! [`PART_BYTES`] of the block, so a read decompresses little more than it needs. Parts rely on the checksums of the
+//! records inside.
+
+use natsfleet_core::s2::{decode_block, encode_block, Compressor, Level};
+
+use super::files::{BlockStorage, FileName, StorageError};
+use super::record::BLOCK_HEADER_BYTES;
+use super::Store;
+use crate::entry::Reader;
+
+const MAGIC: &[u8; 8] = b"nfpacked";
+const PART_BYTES: usize = 64 << 10;
+const PARTS_MAX: usize = 1 << 16;
+/// Maximum blocks compressed per checkpoint.
+const BLOCKS_PER_CHECKPOINT: usize = 4;
+
+/// Returns the contents of a block's compressed file.
+fn compress_block(block: &[u8]) -> Vec<u8> {
+    let mut compressor = Compressor::default();
+    let mut ends = Vec::new();
+    let mut parts = Vec::new();
+    for part in block.chunks(PART_BYTES) {
+        encode_block(part, Level::Fast, &mut compressor, &mut parts);
+        ends.push(parts.len() as u32);
+    }
+    let mut file = MAGIC.to_vec();
+    file.extend_from_slice(&(ends.len() as u32).to_le_bytes());
+    ends.iter().for_each(|end| file.extend_from_slice(&end.to_le_bytes()));
+    file.extend_from_slice(&crc32c::crc32c(&file).to_le_bytes());
+    file.extend_from_slice(&parts);
+    file
+}
+
+/// Reads from a block at an uncompressed `offset`, decompressing if necessary.
+pub(super) fn read<B: BlockStorage>(
+    blocks: &B,
+    (block, compressed): (u64, bool),
+    offset: u64,
+    buffer: &mut [u8],
+) -> Result<(), StorageError> {
+    if !compressed {
+        return blocks.read(FileName::Block(block), offset, buffer);
+    }
+    let corrupt = || StorageError::Failed(format!("{} is corrupt", FileName::Compressed(block)));
+    let (header_len, ends) = read_part_table(blocks, block)?.ok_or_else(corrupt)?;
+    let (mut at, mut filled) = (offset as usize, 0);
+    let (mut part, mut plain) = (Vec::new(), Vec::new());
+    while filled < buffer.len() {
+        let number = at / PART_BYTES;
+        let start = number.checked_sub(1).map_or(Some(0), |before| ends.get(before).copied());
+        let (start, end) = start.zip(ends.get(number).copied()).ok_or(StorageError::Missing)?;
+        part.resize(end.checked_sub(start).ok_or_else(corrupt)? as usize, 0);
+        blocks.read(FileName::Compressed(block), header_len + u64::from(start), &mut part)?;
+        plain.clear();
+        decode_block(&part, PART_BYTES, &mut plain).map_err(|_| corrupt())?;
+        let available =
+            plain.get(at % PART_BYTES..).filter(|available| !available.is_empty()).ok_or(StorageError::Missing)?;
+        let target = buffer.get_mut(filled..).unwrap_or_default();
+        let length = available.len().min(target.len());
+        target.iter_mut().zip(available).for_each(|(to, from)| *to = *from);
+        filled += length;
+        at += length;
+    }
+    Ok(())
+}
+
+/// Returns the file offset of the first part and each part's end relative to it, or `None` if the header is corrupt.
+fn read_part_table<B: BlockStorage>(blocks: &B, block: u64) -> Result<Option<(u64, Vec<u32>)>, StorageError> {
+    let mut prefix = [0; MAGIC.len() + 4];
+    blocks.read(FileName::Compressed(block), 0, &mut prefix)?;
+    let count = Reader(prefix.get(MAGIC.len()..).unwrap_or(&[])).u32().unwrap_or(0) as usize;
+    if !prefix.starts_with(MAGIC) || count > PARTS_MAX {
+        return Ok(None);
+    }
+    let mut header = vec![0; prefix.len() + count * 4 + 4];
+    blocks.read(FileName::Compressed(block), 0, &mut header)?;
+    let length = header.len() as u64;
+    let Some((body, checksum)) = header.split_last_chunk() else { return Ok(None) };
+    let mut rest = Reader(body.get(prefix.len()..).unwrap_or(&[]));
+    let ends: Option<Vec<u32>> = (0..count).map(|_| rest.u32()).collect();
+    Ok(ends.filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*checksum)).map(|ends| (length, ends)))
+}
+
+impl<B: BlockStorage> Store<B> {
+    /// Enables or disables compression of full blocks. Compressed blocks stay compressed.
+    pub fn set_compression(&mut self, enabled: bool) {
+        self.compress = enabled && !self.options.in_memory;
+    }
+
+    /// Compresses up to `BLOCKS_PER_CHECKPOINT` full blocks, skipping unreadable ones.
+    pub(super) fn compress_full_blocks(&mut self) -> Result<(), StorageError> {
+        let full = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
+        let plain = self.segments.iter().take(full).filter(|segment| segment.end as usize > BLOCK_HEADER_BYTES);
+        let plain =
+            plain.map(|segment| (segment.block, segment.end)).filter(|(block, _)| !self.compressed.contains(block));
+        let next: Vec<(u64, u32)> = plain.take(BLOCKS_PER_CHECKPOINT).collect();
+        for (block, end) in next {
+            let mut bytes = vec![0; end as usize];
+            if self.blocks.read(FileName::Block(block), 0, &mut bytes).is_ok() {
+                self.blocks.replace(FileName::Compressed(block), &compress_block(&bytes))?;
+                self.compressed.insert(block);
+                self.blocks.remove(FileName::Block(block))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Zeroes a range of a compressed block whose uncompressed size is `block_end`.
+    pub(super) fn erase_compressed(
+        &mut self,
+        (block, block_end): (u64, u32),
+        content: std::ops::Range<usize>,
+    ) -> Result<(), StorageError> {
+        let mut bytes = vec![0; block_end as usize];
+        read(&self.blocks, (block, true), 0, &mut bytes)?;
+        bytes.get_mut(content).unwrap_or_default().fill(0);
+        self.blocks.replace(FileName::Compressed(block), &compress_block(&bytes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::MemoryBlocks;
+
+    #[test]
+    fn compressed_block_supports_random_reads() {
+        let block: Vec<u8> = (0..3 * PART_BYTES as u32 + 100).map(|at| (at / 300) as u8).collect();
+        let file = compress_block(&block);
+        assert!(file.len() * 10 < block.len());
+        let mut blocks = MemoryBlocks::default();
+        blocks.write(FileName::Compressed(1), 0, &file).unwrap();
+        for (from, to) in [(0, 8), (PART_BYTES - 1, PART_BYTES + 1), (5, block.len()), (block.len() - 1, block.len())] {
+            let mut buffer = vec![0; to - from];
+            read(&blocks, (1, true), from as u64, &mut buffer).unwrap();
+            assert!(buffer == block[from..to], "{from}..{to}");
+        }
+        assert_eq!(read(&blocks, (1, true), block.len() as u64, &mut [0]), Err(StorageError::Missing));
+        blocks.write(FileName::Compressed(1), 9, &[1]).unwrap();
+        assert!(matches!(read(&blocks, (1, true), 0, &mut [0]), Err(StorageError::Failed(_) | StorageError::Missing)));
+    }
+}

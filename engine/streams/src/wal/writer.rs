@@ -1,0 +1,424 @@
+//! The WAL writer: buffers records and makes them durable with one fsync (group commit).
+
+use std::collections::VecDeque;
+
+use super::files::{FileError, WalFiles};
+use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
+use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES};
+
+/// Maximum delay before a sync marker records how much of the segment is durable.
+const SYNC_MARKER_NS: u64 = 50_000_000;
+/// Delay before retrying after a disk error.
+const RETRY_NS: u64 = 500_000_000;
+const SEGMENT_BYTES_MIN: u64 = 32 << 10;
+const SEGMENT_BYTES_MAX: u64 = 1 << 31;
+/// Space for further records in a segment created on a full disk.
+const RESERVE_HEADROOM_BYTES: u64 = 128 << 10;
+/// The write buffer shrinks to this size after each sync.
+const BUFFER_BYTES: usize = 8 << 20;
+
+/// Position of a record in the WAL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LogPosition {
+    /// Segment number.
+    pub segment: u64,
+    /// Byte offset in the segment.
+    pub offset: u32,
+}
+
+/// A segment and the number of entries that still reference it.
+#[derive(Debug, Clone, Copy)]
+struct Segment {
+    number: u64,
+    refs: u32,
+}
+
+/// The write-ahead log shared by all Raft groups of a process.
+#[derive(Debug)]
+pub struct Wal<F> {
+    files: F,
+    id: u64,
+    segment_bytes: u64,
+    /// Segments with records, oldest first. The last one is active.
+    segments: VecDeque<Segment>,
+    /// Highest segment number used so far.
+    highest: u64,
+    /// Number and size of the preallocated next segment.
+    preallocated: Option<(u64, u64)>,
+    /// Header of the active segment, which `capacity`, `end` and `chain` also describe.
+    header: Option<SegmentHeader>,
+    capacity: u64,
+    end: u32,
+    /// End of the fsynced data. Equals `end` unless a sync interval is set.
+    durable_end: u32,
+    chain: u32,
+    /// Maximum fsync delay.
+    sync_interval_ns: u64,
+    /// The last segment accepts no more records: it is from an earlier run, or a write failed.
+    closed: bool,
+    /// The next sync starts a new segment, even without records.
+    rotate_pending: bool,
+    /// Encoded records not yet written.
+    pending: Vec<u8>,
+    /// Size of the last failed write.
+    failed_bytes: usize,
+    markers_written: u32,
+    /// The WAL has been closed cleanly.
+    finished: bool,
+    marked: u32,
+    marked_ns: u64,
+    synced_ns: u64,
+    /// The last write error; retried at `retry_ns`.
+    fault: Option<FileError>,
+    /// Why the next segment could not be preallocated.
+    space_error: Option<FileError>,
+    retry_ns: u64,
+}
+
+/// The end of the WAL as found by recovery.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct RecoveredTail {
+    pub highest_segment: u64,
+    pub end: u32,
+    pub chain: u32,
+}
+
+impl<F: WalFiles> Wal<F> {
+    /// Continues a recovered WAL in a new segment.
+    pub(super) fn resume(files: F, id: u64, segment_bytes: u64, segments: &[u64], end: RecoveredTail) -> Self {
+        Self {
+            files,
+            id,
+            segment_bytes: segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
+            segments: segments.iter().map(|&number| Segment { number, refs: 0 }).collect(),
+            highest: end.highest_segment,
+            preallocated: None,
+            header: None,
+            capacity: 0,
+            end: end.end,
+            durable_end: end.end,
+            sync_interval_ns: 0,
+            chain: end.chain,
+            closed: true,
+            rotate_pending: false,
+            pending: Vec::new(),
+            failed_bytes: 0,
+            markers_written: 0,
+            finished: false,
+            marked: end.end,
+            marked_ns: 0,
+            synced_ns: 0,
+            fault: None,
+            space_error: None,
+            retry_ns: 0,
+        }
+    }
+
+    /// Allows fsync to be delayed this long. A power failure can then lose acknowledged writes.
+    pub fn set_sync_interval(&mut self, sync_interval_ns: u64) {
+        self.sync_interval_ns = sync_interval_ns;
+    }
+
+    /// Returns the random ID chosen when the WAL was created.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Buffers a record for the next sync. Returns its offset from the position that `sync` will return.
+    pub fn append(&mut self, record: &Record<'_>) -> u32 {
+        let at = self.pending.len() as u32;
+        encode_record(record, &mut self.pending);
+        at
+    }
+
+    /// Buffers the complete records that `encode` writes.
+    pub fn append_with(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
+        encode(&mut self.pending);
+    }
+
+    /// Whether there is something to sync.
+    pub fn is_pending(&self) -> bool {
+        !self.pending.is_empty() || self.rotate_pending
+    }
+
+    /// Returns whether a write failed and the retry is not yet due.
+    pub fn is_backing_off(&self, now_ns: u64) -> bool {
+        self.fault.is_some() && now_ns < self.retry_ns
+    }
+
+    /// Returns the error that currently prevents writing, if any.
+    pub fn fault(&self) -> Option<&FileError> {
+        self.fault.as_ref()
+    }
+
+    /// Returns an error if the WAL is full or nearly full. Only operations that free space should proceed then.
+    pub fn space_error(&self) -> Option<&FileError> {
+        self.fault.as_ref().or(self.space_error.as_ref())
+    }
+
+    /// Returns when to retry after a write or preallocation error.
+    pub fn retry_ns(&self) -> Option<u64> {
+        self.space_error().map(|_| self.retry_ns)
+    }
+
+    /// Writes all buffered records with one fsync and returns their start position. A new segment begins with the
+    /// records from `table`: the group state needed for older segments to be deleted.
+    ///
+    /// On error the buffered records are discarded; append them again once `is_backing_off` is false. `must_sync`
+    /// forces an fsync regardless of the sync interval.
+    pub fn sync(
+        &mut self,
+        now_ns: u64,
+        must_sync: bool,
+        table: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<LogPosition, FileError> {
+        let written = self.write(now_ns, must_sync, table);
+        (self.fault, self.failed_bytes) = (None, 0);
+        if let Err(fault) = &written {
+            (self.fault, self.failed_bytes) = (Some(fault.clone()), self.pending.len());
+            self.retry_ns = now_ns + RETRY_NS;
+        }
+        self.pending.clear();
+        self.pending.shrink_to(BUFFER_BYTES);
+        written
+    }
+
+    fn write(
+        &mut self,
+        now_ns: u64,
+        must_sync: bool,
+        table: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<LogPosition, FileError> {
+        let mut table_bytes = Vec::new();
+        let needed = self.pending.len().max(self.failed_bytes);
+        if self.closed || self.rotate_pending || u64::from(self.end) + needed as u64 > self.capacity {
+            table(&mut table_bytes);
+            self.begin_segment(table_bytes.len() + needed)?;
+        }
+        let number = self.segments.back().map_or(0, |segment| segment.number);
+        let (seed, start) = (ChecksumSeed::new(self.id, number), self.end);
+        let after_table = start + table_bytes.len() as u32;
+        let chain = seed.write_checksums(&mut table_bytes, start, self.durable_end, self.chain);
+        let chain = seed.write_checksums(&mut self.pending, after_table, self.durable_end, chain);
+        // A failure from here on leaves the segment in an unknown state.
+        self.closed = true;
+        if !table_bytes.is_empty() {
+            self.files.write(number, u64::from(start), &table_bytes)?;
+        }
+        self.files.write(number, u64::from(after_table), &self.pending)?;
+        if self.durable_end > self.marked && now_ns >= self.marked_ns + SYNC_MARKER_NS {
+            self.write_sync_marker(now_ns)?;
+        }
+        let sync_now = must_sync || now_ns >= self.synced_ns + self.sync_interval_ns;
+        if sync_now {
+            self.files.sync(number)?;
+        }
+        self.closed = false;
+        self.chain = chain;
+        self.end = after_table + self.pending.len() as u32;
+        if sync_now {
+            (self.durable_end, self.synced_ns) = (self.end, now_ns);
+        }
+        Ok(LogPosition { segment: number, offset: after_table })
+    }
+
+    /// Closes the active segment and starts one that can hold `bytes`.
+    fn begin_segment(&mut self, bytes: usize) -> Result<(), FileError> {
+        let needed = (PREAMBLE_BYTES + bytes) as u64;
+        if u32::try_from(needed).is_err() {
+            return Err(FileError::Other("write batch exceeds the maximum WAL segment size".into()));
+        }
+        if self.preallocated.is_some_and(|(_, capacity)| capacity < needed) {
+            self.preallocated.take().into_iter().for_each(|(number, _)| self.files.remove(number));
+        }
+        if let Err(fault) = self.preallocate(needed.max(self.segment_bytes)) {
+            let small = needed + RESERVE_HEADROOM_BYTES;
+            if fault != FileError::Full || !self.files.release_reserve(small) {
+                return Err(fault);
+            }
+            self.preallocate(small)?;
+        }
+        let Some((number, capacity)) = self.preallocated else { return Err(FileError::Full) };
+        if self.durable_end < self.end {
+            let last = self.segments.back().map_or(0, |segment| segment.number);
+            self.files.sync(last)?;
+            self.durable_end = self.end;
+        }
+        // From here on the preallocated file is either used or removed.
+        self.preallocated = None;
+        let last = self.segments.back().map(|segment| segment.number);
+        let header = match self.header {
+            // The previous segment has no durable records, so this one replaces it.
+            Some(header) if self.end == PREAMBLE_BYTES as u32 => SegmentHeader { segment: number, ..header },
+            _ => SegmentHeader {
+                wal_id: self.id,
+                segment: number,
+                prev_segment: last.unwrap_or(0),
+                prev_end: self.end,
+                chain: self.chain,
+            },
+        };
+        let written = self.files.write(number, 0, &header.encode()).and_then(|()| self.files.sync(number));
+        if let Err(fault) = written {
+            self.files.remove(number);
+            return Err(fault);
+        }
+        match last {
+            Some(last) if last != header.prev_segment => {
+                self.segments.pop_back();
+                self.files.remove(last);
+            }
+            Some(last) => self.files.close(last, u64::from(self.end)),
+            None => {}
+        }
+        self.segments.push_back(Segment { number, refs: 0 });
+        self.header = Some(header);
+        self.capacity = capacity;
+        (self.end, self.durable_end) = (PREAMBLE_BYTES as u32, PREAMBLE_BYTES as u32);
+        (self.markers_written, self.marked) = (0, PREAMBLE_BYTES as u32);
+        (self.closed, self.rotate_pending) = (false, false);
+        Ok(())
+    }
+
+    fn preallocate(&mut self, capacity: u64) -> Result<(), FileError> {
+        if self.preallocated.is_none() {
+            self.highest += 1;
+            self.files.create(self.highest, capacity).inspect_err(|_| self.files.remove(self.highest))?;
+            self.preallocated = Some((self.highest, capacity));
+        }
+        self.space_error = None;
+        Ok(())
+    }
+
+    /// Preallocates the next segment and writes a sync marker when idle. Call periodically.
+    pub fn maintain(&mut self, now_ns: u64) {
+        let half_full = u64::from(self.end) > self.capacity / 2;
+        if !self.closed
+            && half_full
+            && self.preallocated.is_none()
+            && (self.space_error.is_none() || now_ns >= self.retry_ns)
+        {
+            if let Err(fault) = self.preallocate(self.segment_bytes) {
+                self.space_error = Some(fault);
+                self.retry_ns = now_ns + RETRY_NS;
+            }
+        }
+        if self.marker_due_ns().is_some_and(|due_ns| now_ns >= due_ns) {
+            self.sync_and_mark(now_ns);
+        }
+    }
+
+    /// Marks the WAL as cleanly closed, so that recovery need not scan past its end.
+    pub fn finish(&mut self, now_ns: u64) {
+        self.finished = true;
+        self.marked = PREAMBLE_BYTES as u32 - 1;
+        self.sync_and_mark(now_ns);
+        self.closed = true;
+    }
+
+    /// Fsyncs all written data and writes a sync marker.
+    pub fn sync_and_mark(&mut self, now_ns: u64) {
+        if self.closed {
+            return;
+        }
+        let number = self.segments.back().map_or(0, |segment| segment.number);
+        if self.durable_end < self.end {
+            match self.files.sync(number) {
+                Ok(()) => (self.durable_end, self.synced_ns) = (self.end, now_ns),
+                Err(_) => self.closed = true,
+            }
+        }
+        if self.durable_end > self.marked {
+            self.closed = self.write_sync_marker(now_ns).and_then(|()| self.files.sync(number)).is_err();
+        }
+    }
+
+    /// Returns when `maintain` must write a sync marker.
+    pub fn marker_due_ns(&self) -> Option<u64> {
+        (!self.closed && self.end > self.marked).then_some(self.synced_ns + SYNC_MARKER_NS.max(self.sync_interval_ns))
+    }
+
+    fn write_sync_marker(&mut self, now_ns: u64) -> Result<(), FileError> {
+        let number = self.segments.back().map_or(0, |segment| segment.number);
+        let (at, bytes) = encode_sync_marker(
+            ChecksumSeed::new(self.id, number),
+            self.markers_written,
+            self.durable_end,
+            self.finished,
+        );
+        self.files.write(number, at, &bytes)?;
+        (self.markers_written, self.marked, self.marked_ns) = (self.markers_written + 1, self.durable_end, now_ns);
+        Ok(())
+    }
+
+    /// Reads a record's body. Returns `None` if it is unreadable or corrupt.
+    pub fn read(&mut self, position: LogPosition, body_bytes: u32) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; encoded_size(body_bytes as usize)];
+        let read = self.files.read(position.segment, u64::from(position.offset), &mut bytes).ok()?;
+        let seed = ChecksumSeed::new(self.id, position.segment);
+        let length = seed.verify(&bytes[..read], position.offset)?.record.body.len();
+        bytes.drain(..HEADER_BYTES);
+        bytes.truncate(length);
+        Some(bytes)
+    }
+
+    /// Adds a reference to a segment, which prevents its removal.
+    pub fn retain(&mut self, segment: u64) {
+        if let Some(found) = self.segments.iter_mut().rev().find(|candidate| candidate.number == segment) {
+            found.refs += 1;
+        }
+    }
+
+    /// Drops a reference added by `retain`.
+    pub fn release(&mut self, segment: u64) {
+        if let Some(found) = self.segments.iter_mut().find(|candidate| candidate.number == segment) {
+            found.refs = found.refs.saturating_sub(1);
+        }
+    }
+
+    /// Returns the number of segments.
+    pub fn segment_count(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Returns the number of the oldest segment.
+    pub fn oldest(&self) -> Option<u64> {
+        self.segments.front().map(|segment| segment.number)
+    }
+
+    /// Returns the segment before the newest `count`.
+    pub fn before_newest(&self, count: usize) -> Option<u64> {
+        self.segments.iter().rev().nth(count).map(|segment| segment.number)
+    }
+
+    /// Sets the size of future segments.
+    pub fn resize(&mut self, segment_bytes: u64) {
+        self.segment_bytes = segment_bytes.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX);
+    }
+
+    /// Makes the next sync start a newly created segment. Returns the current segment's number.
+    pub fn rotate(&mut self, now_ns: u64) -> u64 {
+        self.sync_and_mark(now_ns);
+        self.preallocated.take().into_iter().for_each(|(number, _)| self.files.remove(number));
+        self.rotate_pending = true;
+        self.before_newest(0).unwrap_or(0)
+    }
+
+    /// Returns the last segment in the unreferenced prefix of the WAL.
+    pub fn last_unreferenced(&self) -> Option<u64> {
+        let older = self.segments.len().saturating_sub(1);
+        self.segments.iter().take(older).take_while(|segment| segment.refs == 0).last().map(|segment| segment.number)
+    }
+
+    /// Removes the oldest segments up to this one.
+    pub fn remove_to(&mut self, number: u64) {
+        while self.segments.len() > 1 && self.segments.front().is_some_and(|segment| segment.number <= number) {
+            self.segments.pop_front().into_iter().for_each(|segment| self.files.remove(segment.number));
+        }
+    }
+
+    /// Returns the underlying segment storage.
+    pub fn files(&mut self) -> &mut F {
+        &mut self.files
+    }
+}

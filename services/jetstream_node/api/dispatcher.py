@@ -1,0 +1,289 @@
+"""Dispatch of JetStream API requests to their handlers, and encoding of the responses."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, TypeAlias
+
+from msgspec import Struct
+
+from services.jetstream_node.api.calls import BY_META, BY_STREAM, CLUSTERED, OF_SYSTEM, REFUSED
+from services.jetstream_node.api.cluster_handlers import ClusterHandlers
+from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
+from services.jetstream_node.api.import_handler import ImportHandler
+from services.jetstream_node.api.request import Payload, Request
+from services.jetstream_node.api.rescue_handler import RescueHandler
+from services.jetstream_node.api.stream_handlers import StreamHandlers
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.config import API_LEVEL
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.sourcing.identity import build_identity_response_header
+from services.jetstream_node.streams.registry import Account, render_limits
+from services.shared.config.options.accounts import AccountJetStream
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_json
+
+Handler: TypeAlias = Callable[[Request], Awaitable[Payload]]
+
+_TYPE: Final = "io.nats.jetstream.api.v1"
+_SYSTEM_RESPONSE: Final = "system_response"
+_LEVEL: Final = re.compile(rb"(?im)^nats-required-api-level: *([^\r\n]*?) *\r?$")
+_PAGING: Final = {"total": 0, "offset": 0, "limit": 0}
+_ERROR_RESPONSE_FIELDS: Final[Mapping[str, Payload]] = {
+    "stream_info_response": _PAGING,
+    "stream_names_response": {**_PAGING, "streams": None},
+    "stream_list_response": {**_PAGING, "streams": None},
+    "consumer_names_response": {**_PAGING, "consumers": []},
+    "consumer_list_response": {**_PAGING, "consumers": []},
+    "stream_purge_response": {"purged": 0},
+    "consumer_pause_response": {"paused": False, "pause_until": "0001-01-01T00:00:00Z"},
+    "stream_restore_response": {"deliver_subject": ""},
+}
+"""Fields that are present even in an error response."""
+
+_SILENT: Final = ("CONSUMER.RESET.*.*",)
+"""Endpoints that send no response if the stream or consumer does not exist."""
+_WITH_IDENTITY: Final = ("CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.*.*", "CONSUMER.RESET.*.*")
+"""Endpoints that mirrors and sources use. Their responses carry the stream identity."""
+_UNCOUNTED: Final = ("STREAM.MSG.GET.*", "CONSUMER.RESET.*.*", "STREAM.IMPORT.*")
+"""Endpoints that count toward the API statistics only when they fail."""
+MUTATION_PREFIXES: Final = (
+    "STREAM.CREATE",
+    "STREAM.UPDATE",
+    "STREAM.DELETE",
+    "STREAM.PURGE",
+    "STREAM.MSG.DELETE",
+    "STREAM.RESTORE",
+    "STREAM.PEER",
+    "STREAM.CANCEL_MOVE",
+    "STREAM.IMPORT",
+    "CONSUMER.CREATE",
+    "CONSUMER.DURABLE",
+    "CONSUMER.DELETE",
+    "CONSUMER.PAUSE",
+    "CONSUMER.UNPIN",
+    "CONSUMER.RESET",
+)
+"""Subject prefixes of requests that modify a stream. These are serialized per stream."""
+
+
+class ApiEndpoint(Struct, frozen=True):
+    """An API endpoint. `handler` is None if it is unsupported, or needs a cluster and this node is standalone."""
+
+    pattern: str
+    response_type: str
+    handler: Handler | None = None
+
+    @property
+    def is_stream_scoped(self) -> bool:
+        """Whether the leader of the stream named in the subject handles the request."""
+        return self.pattern in BY_STREAM
+
+    @property
+    def is_mutation(self) -> bool:
+        """Whether the request modifies a stream or one of its consumers."""
+        return self.pattern.startswith(MUTATION_PREFIXES)
+
+    @property
+    def is_idempotent(self) -> bool:
+        """Whether the request is safe to execute twice."""
+        return self.pattern.startswith(("STREAM.CREATE", "STREAM.UPDATE", "CONSUMER.CREATE", "CONSUMER.DURABLE"))
+
+    def lock_scope(self, args: tuple[str, ...]) -> str:
+        """Return the name of the consumer to lock, or an empty string to lock the whole stream."""
+        return args[1] if self.pattern.startswith("CONSUMER.") and len(args) > 1 else ""
+
+
+class Response(Struct, frozen=True, kw_only=True):
+    """An encoded response. If `counted`, it appears in API statistics and audit advisories.
+
+    `err_code` is 0 on success.
+    """
+
+    body: bytes
+    headers: bytes = b""
+    counted: bool = True
+    err_code: int = 0
+
+
+class ApiDispatcher:
+    """Dispatches the API requests of all accounts."""
+
+    __slots__ = ("_domain", "_endpoints", "_rpc", "_standalone")
+
+    def __init__(
+        self,
+        streams: StreamHandlers,
+        consumers: ConsumerHandlers,
+        cluster: ClusterHandlers,
+        *,
+        rpc: PeerRpc,
+        rescue: RescueHandler,
+        imports: ImportHandler,
+        domain: str,
+        standalone: bool,
+    ) -> None:
+        self._rpc = rpc
+        self._domain = domain
+        self._standalone = standalone
+        handlers: Mapping[str, Handler] = {
+            "INFO": self._account_info,
+            "STREAM.CREATE.*": streams.create,
+            "STREAM.UPDATE.*": streams.update,
+            "STREAM.NAMES": streams.names,
+            "STREAM.LIST": streams.list,
+            "STREAM.INFO.*": streams.info,
+            "STREAM.DELETE.*": streams.delete,
+            "STREAM.PURGE.*": streams.purge,
+            "STREAM.MSG.GET.*": streams.get_message,
+            "STREAM.MSG.DELETE.*": streams.delete_message,
+            "STREAM.SNAPSHOT.*": streams.snapshot,
+            "STREAM.RESTORE.*": streams.restore,
+            "STREAM.IMPORT.*": imports.handle,
+            "CONSUMER.CREATE.>": consumers.create,
+            "CONSUMER.DURABLE.CREATE.*.*": consumers.create_durable,
+            "CONSUMER.NAMES.*": consumers.names,
+            "CONSUMER.LIST.*": consumers.list,
+            "CONSUMER.INFO.*.*": consumers.info,
+            "CONSUMER.DELETE.*.*": consumers.delete,
+            "CONSUMER.PAUSE.*.*": consumers.pause,
+            "CONSUMER.UNPIN.*.*": consumers.unpin,
+            "CONSUMER.RESET.*.*": consumers.reset,
+            "STREAM.LEADER.STEPDOWN.*": cluster.step_down,
+            "STREAM.PEER.REMOVE.*": cluster.replace_peer,
+            "STREAM.PEER.EVACUATE.*": cluster.replace_peer,
+            "STREAM.CANCEL_MOVE.*": cluster.cancel_move,
+            "CONSUMER.LEADER.STEPDOWN.*.*": cluster.step_down_consumer,
+            "META.LEADER.STEPDOWN": cluster.step_down_meta,
+            "META.RESCUE": rescue.rescue,
+            "SERVER.REMOVE": cluster.remove_server,
+            "SERVER.EVACUATE": cluster.evacuate_server,
+            "ACCOUNT.PURGE.*": cluster.purge_account,
+        }
+        enabled = {
+            pattern: handler for pattern, handler in handlers.items() if not (standalone and pattern in CLUSTERED)
+        }
+        response_types = {**BY_META, **BY_STREAM, **OF_SYSTEM, **REFUSED}
+        self._endpoints = {
+            literal_prefix(pattern): ApiEndpoint(pattern, response_type, enabled.get(pattern))
+            for pattern, response_type in response_types.items()
+        }
+
+    def find(self, tokens: list[str]) -> tuple[ApiEndpoint, tuple[str, ...]] | None:
+        """Match the subject tokens after the API prefix.
+
+        Return the endpoint and the tokens that its wildcards matched.
+        """
+        for length in range(min(len(tokens), 3), 0, -1):
+            endpoint = self._endpoints.get(".".join(tokens[:length]))
+            if endpoint is None:
+                continue
+            rest = tokens[length:]
+            wildcards = endpoint.pattern.split(".")[length:]
+            matches = len(rest) >= 1 if wildcards == [">"] else len(rest) == len(wildcards)
+            return (endpoint, tuple(rest)) if matches else None
+        return None
+
+    async def dispatch(
+        self, account: Account, tokens: list[str], *, headers: bytes, body: bytes, now_ns: int
+    ) -> Response | None:
+        """Execute a request and return the response, or None if no response should be sent."""
+        matched = self.find(tokens)
+        if matched is None:
+            return None
+        endpoint, args = matched
+        if endpoint.pattern in OF_SYSTEM:
+            if not account.is_system or endpoint.handler is None:
+                return None
+        elif account.is_system and endpoint.pattern != "INFO":
+            return Response(
+                body=_encode_response(
+                    _SYSTEM_RESPONSE, {"error": ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT).to_json()}
+                )
+            )
+        try:
+            _check_level(headers)
+            if account.limits is None and endpoint.pattern not in OF_SYSTEM:
+                raise ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT)
+            if endpoint.handler is None:
+                raise ApiError(ErrorCode.CLUSTER_REQUIRED)
+            request = Request(account=account, args=args, body=body, now_ns=now_ns, headers=headers)
+            payload = await endpoint.handler(request)
+        except ApiError as error:
+            if endpoint.pattern in _SILENT and error.err_code in (
+                ErrorCode.CONSUMER_NOT_FOUND,
+                ErrorCode.STREAM_NOT_FOUND,
+            ):
+                return None
+            return self.reject(account, endpoint, error)
+        counted = endpoint.pattern not in _UNCOUNTED
+        account.requests += counted
+        return Response(
+            body=_encode_response(endpoint.response_type, payload),
+            headers=_build_headers(endpoint, request, payload),
+            counted=counted,
+        )
+
+    def reject(self, account: Account, endpoint: ApiEndpoint, error: ApiError) -> Response:
+        """Count a failed request and build its error response."""
+        account.requests += 1
+        account.errors += error.is_error
+        extra = _ERROR_RESPONSE_FIELDS.get(endpoint.response_type, {})
+        return Response(
+            body=_encode_response(endpoint.response_type, {"error": error.to_json(), **extra}), err_code=error.err_code
+        )
+
+    async def _account_info(self, request: Request) -> Payload:
+        """Return an account's JetStream usage and limits."""
+        account = request.account
+        used, consumers = {"memory": 0, "file": 0}, 0
+        streams = {stream.group: stream for stream in account.streams.values()}
+        for group, usage in (await self._rpc.call_leaders(list(streams), {"usage": {}})).items():
+            used[streams[group].config["storage"]] += usage["bytes"] * len(streams[group].assignment.peers)
+            consumers += usage["consumers"]
+        return {
+            "memory": used["memory"],
+            "storage": used["file"],
+            "reserved_memory": account.reserved_bytes("memory"),
+            "reserved_storage": account.reserved_bytes("file"),
+            "streams": len(account.streams),
+            "consumers": consumers,
+            "limits": render_limits(account.limits or AccountJetStream()),
+            **({"domain": self._domain} if self._domain else {}),
+            "api": {"level": API_LEVEL, "total": account.requests, "errors": account.errors},
+        }
+
+
+def literal_prefix(pattern: str) -> str:
+    """Return the part of a subject filter before its first wildcard."""
+    return ".".join(token for token in pattern.split(".") if token not in ("*", ">"))
+
+
+def list_api_filters() -> list[str]:
+    """Return the filters to subscribe to under the API prefix.
+
+    They also cover unknown requests, which must time out instead of failing with "no responders".
+    """
+    families = dict.fromkeys(
+        ".".join(pattern.split(".")[:2]) for pattern in (*BY_STREAM, *REFUSED) if pattern.startswith("CONSUMER.")
+    )
+    return ["*", "STREAM.>", "META.>", "SERVER.>", "ACCOUNT.>", *(f"{family}.>" for family in families)]
+
+
+def _encode_response(response_type: str, payload: dict[str, Any]) -> bytes:
+    return encode_json({"type": f"{_TYPE}.{response_type}", **payload})
+
+
+def _build_headers(endpoint: ApiEndpoint, request: Request, payload: Payload) -> bytes:
+    """Return the response headers: the stream identity for a mirror or source, otherwise none."""
+    config = payload["config"] if endpoint.pattern in _WITH_IDENTITY else {}
+    stream = request.account.streams.get(request.args[0]) if config.get("direct") or config.get("sourcing") else None
+    return build_identity_response_header(stream) if stream is not None else b""
+
+
+def _check_level(headers: bytes) -> None:
+    """Reject a request whose `Nats-Required-Api-Level` is invalid or above this server's level."""
+    required = _LEVEL.search(headers) if headers else None
+    if required is not None and not (required[1].isdigit() and int(required[1]) <= API_LEVEL):
+        raise ApiError(ErrorCode.API_LEVEL_REQUIRED)

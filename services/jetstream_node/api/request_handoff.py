@@ -1,0 +1,89 @@
+"""Handoff of API requests that arrive during a leader change (ADR-0022).
+
+Each node defers a request to the node it believes is the leader, so the old and the new leader may each defer to the
+other. The old leader therefore sends a notice for every request it defers, and the new leader executes the request if
+it deferred it too. The notice and the request may arrive in either order.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, Generic, TypeVar
+
+from msgspec import Struct
+
+from services.jetstream_node.cluster.leaders import Transferee
+from services.shared.wire.json_text import encode_json
+
+RETENTION_NS: Final = 5_000_000_000
+"""Matches the clients' request timeout of 5 s."""
+ENTRIES_MAX: Final = 1024
+REQUEST_BYTES_MAX: Final = 16 << 10
+"""Larger requests are not retained."""
+
+Request = TypeVar("Request")
+
+
+class RequestKey(Struct, frozen=True):
+    """Identifies a recent request. Clients use a unique reply subject for each one."""
+
+    account: str
+    subject: str
+    reply: str
+
+
+class RequestHandoff(Generic[Request]):
+    """Matches the requests that this node deferred with notices from the previous leader."""
+
+    __slots__ = ("_deferred", "_notices")
+
+    def __init__(self) -> None:
+        self._deferred: dict[RequestKey, tuple[int, Request]] = {}
+        self._notices: dict[RequestKey, tuple[int, int]] = {}
+
+    def defer(self, key: RequestKey, request: Request, now_ns: int, *, size_bytes: int = 0) -> int:
+        """Record a deferred request and return 0.
+
+        If its notice has already arrived, return the notice's term instead.
+        """
+        notified_ns, term = self._notices.pop(key, (0, 0))
+        if term and now_ns < notified_ns + RETENTION_NS:
+            return term
+        if size_bytes <= REQUEST_BYTES_MAX:
+            self._deferred[key] = now_ns, request
+        _evict(self._deferred, now_ns)
+        return 0
+
+    def on_notice(self, key: RequestKey, term: int, now_ns: int) -> Request | None:
+        """Record a notice naming this node as leader in `term`.
+
+        Return the request if this node has already deferred it.
+        """
+        deferred_ns, request = self._deferred.pop(key, (0, None))
+        if request is not None and now_ns < deferred_ns + RETENTION_NS:
+            return request
+        self._notices[key] = now_ns, term
+        _evict(self._notices, now_ns)
+        return None
+
+
+def _evict(entries: dict[RequestKey, tuple[int, Any]], now_ns: int) -> None:
+    """Drop expired and excess entries. `entries` is ordered by time."""
+    while entries and (len(entries) > ENTRIES_MAX or next(iter(entries.values()))[0] + RETENTION_NS < now_ns):
+        del entries[next(iter(entries))]
+
+
+def encode_handoff(transferee: Transferee, key: RequestKey) -> bytes:
+    """Encode a handoff notice for the new leader."""
+    return encode_json([transferee.node_id, transferee.term, key.account, key.subject, key.reply])
+
+
+def decode_handoff(data: bytes) -> tuple[Transferee, RequestKey] | None:
+    """Decode a handoff notice, or return None if it is malformed."""
+    try:
+        match json.loads(data):
+            case [int(node_id), int(term), str(account), str(subject), str(reply)]:
+                return Transferee(node_id, term), RequestKey(account, subject, reply)
+    except ValueError:
+        pass
+    return None

@@ -1,0 +1,131 @@
+"""Decides which node responds to an API request. Every node receives it (ADR-0022)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from services.jetstream_node.api.dispatcher import ApiEndpoint
+from services.jetstream_node.cluster.leaders import LeaderTracker, Transferee
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.registry import Account, Stream
+from services.shared.engine.streams import META
+from services.shared.wire.jetstream_errors import ErrorCode
+
+TIMEOUT_S: Final = 4.0
+"""Time that a request waits for a leader. Clients time out after 5 s."""
+OFFLINE_DELAY_S: Final = 0.5
+"""Delay before reporting that all hosts of a stream are offline."""
+REJOIN_DELAY_S: Final = 2.0
+"""Longer delay used when a host has just rejoined and may still respond."""
+_NOT_REPEATABLE: Final = ("STREAM.PURGE.*",)
+"""Requests that must not be repeated later, because they would affect messages stored in between."""
+_OFFLINE_ERRORS: Final = {
+    "CONSUMER.INFO.*.*": ErrorCode.CONSUMER_OFFLINE,
+    "CONSUMER.CREATE.>": ErrorCode.INSUFFICIENT_RESOURCES,
+    "CONSUMER.DURABLE.CREATE.*.*": ErrorCode.INSUFFICIENT_RESOURCES,
+}
+"""Error codes by endpoint for a stream whose hosts are all offline."""
+
+
+class RequestRouter:
+    """Assigns stream requests to the stream's leader.
+
+    The meta leader gets all others, and those for unknown streams.
+
+    A request waits while the group has no leader. On timeout every member returns an error, and the client uses the
+    first.
+    """
+
+    __slots__ = ("_leaders", "_nodes", "_reconciler", "_store", "caught_up")
+
+    def __init__(self, store: StreamStore, leaders: LeaderTracker, reconciler: Reconciler, nodes: Membership) -> None:
+        self._store = store
+        self._leaders = leaders
+        self._reconciler = reconciler
+        self._nodes = nodes
+        self.caught_up = trio.Event()
+        """Set once this node has caught up with the meta log after startup. Earlier requests wait for it."""
+
+    @property
+    def local_id(self) -> int:
+        """This node's ID."""
+        return self._leaders.local_id
+
+    async def should_handle(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+        """Return whether this node should handle the request. Raise ApiError if no node can at the moment."""
+        if endpoint.pattern == "META.RESCUE":
+            return True
+        if self._nodes.conflict:
+            raise ApiError(ErrorCode.UNAVAILABLE, self._nodes.conflict)
+        with trio.move_on_after(TIMEOUT_S) as scope:
+            await self.caught_up.wait()
+        if scope.cancelled_caught:
+            raise ApiError(ErrorCode.UNAVAILABLE)
+        while True:
+            stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
+            if stream is not None and self._leaders.local_id not in stream.assignment.hosts:
+                return await self._reject_if_offline(stream, endpoint)
+            group = META if stream is None else stream.group
+            was_leaderless = not self._leaders.leader_of(group)
+            leader = await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S)
+            if endpoint.is_stream_scoped and account.streams.get(args[0]) is not stream:
+                continue  # the stream was created or deleted while waiting
+            if not leader:
+                raise ApiError(ErrorCode.UNAVAILABLE)
+            if leader != self._leaders.local_id:
+                return False
+            if group == META and not await self._confirm_meta_leadership():
+                continue
+            if was_leaderless and endpoint.pattern in _NOT_REPEATABLE:
+                raise ApiError(ErrorCode.UNAVAILABLE)  # the previous leader may have executed it
+            if stream is not None:
+                await self._reconciler.wait_serving(group, timeout_s=TIMEOUT_S)
+            return True
+
+    async def _confirm_meta_leadership(self) -> bool:
+        """Confirm leadership with a quorum, so that a partitioned leader does not report an existing stream as
+        missing.
+        """
+        try:
+            await self._store.confirm_leadership(META)
+        except ApiError:
+            await self._leaders.wait_stepped_down(META, timeout_s=TIMEOUT_S)
+            if self._leaders.is_leader(META):
+                raise
+            return False
+        return True
+
+    def transferee(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Transferee | None:
+        """Return the node that just took over the request's group from this one. It may not know that yet."""
+        return self._leaders.transferee(self._group(account, endpoint, args))
+
+    def is_transferring(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+        """Return whether this node is transferring, or just lost, leadership of the request's group."""
+        return self._leaders.is_transferring(self._group(account, endpoint, args))
+
+    async def wait_elected(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...], *, term: int) -> bool:
+        """Wait for the election named in a handoff notice and return whether this node leads in `term`."""
+        return await self._leaders.wait_elected(self._group(account, endpoint, args), term, timeout_s=TIMEOUT_S)
+
+    async def _reject_if_offline(self, stream: Stream, endpoint: ApiEndpoint) -> bool:
+        """On the meta leader, raise ApiError if no host of the stream is reliably online. Otherwise return False.
+
+        A host that has just rejoined may miss the request. If it does receive it, the delay lets its response arrive
+        first.
+        """
+        leader = await self._leaders.wait_for_leader(META, timeout_s=TIMEOUT_S)
+        if leader == self._leaders.local_id and not any(map(self._nodes.is_stable, stream.assignment.hosts)):
+            is_rejoining = any(map(self._nodes.is_online, stream.assignment.hosts))
+            await trio.sleep(REJOIN_DELAY_S if is_rejoining else OFFLINE_DELAY_S)
+            raise ApiError(_OFFLINE_ERRORS.get(endpoint.pattern, ErrorCode.STREAM_OFFLINE))
+        return False
+
+    def _group(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> int:
+        """Return the stream's group if this node hosts the stream, otherwise the meta group."""
+        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
+        return META if stream is None or self._leaders.local_id not in stream.assignment.hosts else stream.group

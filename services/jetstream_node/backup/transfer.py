@@ -1,0 +1,261 @@
+"""Chunked transfer of stream backups to and from clients."""
+
+from __future__ import annotations
+
+import random
+import tempfile
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import IO, Any, Final
+
+import msgspec
+import trio
+
+from services.jetstream_node.backup.archive import END, encode_entry
+from services.jetstream_node.backup.consumers import SavedConsumer, encode_archive_head
+from services.jetstream_node.backup.loader import check_batch_size
+from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.advisories import Advisory, backup_event
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.subjects import Subscription
+from services.jetstream_node.transport.interest import InterestWatches
+from services.shared.engine.events import Delivery
+from services.shared.engine.layers import S2Session
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.times import rfc3339
+
+BACKUP_TAG: Final = 3 << 32
+"""First subscription tag for backup chunks and their acks."""
+TIMEOUT_S: Final = 5.0
+START_DELAY_S: Final = 0.1
+"""Delay before the first chunk. A client that is already subscribed expects the API response first."""
+INTEREST_TIMEOUT_S: Final = 2.0
+"""Time to wait for a client that subscribes only after reading the response, as the `nats` CLI does."""
+CHUNK_BYTES: Final = 1 << 20
+IN_MEMORY_BYTES: Final = 16 << 20
+_ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+_TOKEN_CHARS: Final = 22
+_ACK_PREFIX: Final = "$JS.SNAPSHOT.ACK"
+_RESTORE_PREFIX: Final = "$JS.SNAPSHOT.RESTORE"
+
+Publish = Callable[[int, bytes, bytes, int, bytes], None]
+"""Account, subject, reply subject, header length and message bytes."""
+
+
+class BackupTransfers:
+    """Runs the backups and restores in progress."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        *,
+        publish: Publish,
+        advise: Callable[[int, Advisory], None],
+        interest: InterestWatches,
+        incarnation: int,
+        spool_directory: str | None,
+        max_payload: int,
+    ) -> None:
+        self._store = store
+        self._publish = publish
+        self._interest = interest
+        self._advise = advise
+        self._spool_directory = spool_directory
+        self._max_payload = max_payload
+        self.incarnation = incarnation
+        """Unique to this run of the process. A restore does not outlive the incarnation that started it."""
+        self._active: dict[str, trio.MemorySendChannel[Delivery]] = {}
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run transfers until cancelled."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            task_status.started()
+            await trio.sleep_forever()
+
+    def on_message(self, event: Delivery) -> None:
+        """Pass the chunk or ack in a `deliver` event to its transfer."""
+        token = event.subject.decode(errors="replace").split(".")[4]
+        channel = self._active.get(token)
+        if channel is not None:
+            channel.send_nowait(event)
+
+    # Backup.
+
+    def send(
+        self,
+        account: Account,
+        stream: Stream,
+        state: dict[str, Any],
+        *,
+        deliver: str,
+        chunk_bytes: int,
+        window_bytes: int,
+        consumers: bool,
+    ) -> None:
+        """Start sending a backup of the stream's current contents."""
+        self._advise(account.number, backup_event("SNAPSHOT_CREATE", account.name, stream.name, state=state))
+
+        async def run_transfer() -> None:
+            started_at = rfc3339(time.time_ns())
+            await self._wait_for_receiver(account.number, deliver)
+            failure = await self._send(
+                account.number, stream, state, deliver.encode(), chunk_bytes, window_bytes, consumers
+            )
+            details = {"start": started_at, "end": rfc3339(time.time_ns()), **({"error": failure} if failure else {})}
+            self._advise(account.number, backup_event("SNAPSHOT_COMPLETE", account.name, stream.name, **details))
+
+        self._nursery.start_soon(run_transfer)
+
+    async def _wait_for_receiver(self, account: int, deliver: str) -> None:
+        """Wait for a subscriber on `deliver`.
+
+        A wildcard subscriber is not detected and gets the backup after the timeout.
+        """
+        await trio.sleep(START_DELAY_S)
+        with trio.move_on_after(INTEREST_TIMEOUT_S):
+            await self._interest.wait_for_subscriber(account, deliver)
+
+    async def _send(
+        self,
+        account: int,
+        stream: Stream,
+        state: dict[str, Any],
+        deliver: bytes,
+        chunk_bytes: int,
+        window_bytes: int,
+        consumers: bool,
+    ) -> str:
+        """Send the archive with flow control. Return an error description, or an empty string on success."""
+        token, unacked, chunk_index = _generate_token(), 0, 0
+        subscriptions = [(account, f"{_ACK_PREFIX}.{stream.name}.{token}.>", "", BACKUP_TAG)]
+        sender, acks = trio.open_memory_channel[Delivery](float("inf"))
+        self._active[token] = sender
+        self._store.subscribe(subscriptions)
+        buffer = bytearray()
+        try:
+            async for data in self._generate_archive(stream, state, consumers=consumers):
+                buffer += data
+                while len(buffer) >= chunk_bytes:
+                    while unacked >= max(window_bytes // chunk_bytes, 1):
+                        with trio.fail_after(TIMEOUT_S):
+                            await acks.receive()
+                        unacked -= 1
+                    chunk_index, unacked = chunk_index + 1, unacked + 1
+                    reply = f"{_ACK_PREFIX}.{stream.name}.{token}.{chunk_bytes}.{chunk_index}".encode()
+                    self._publish(account, deliver, reply, 0, bytes(buffer[:chunk_bytes]))
+                    del buffer[:chunk_bytes]
+            if buffer:
+                self._publish(account, deliver, b"", 0, bytes(buffer))
+            self._send_eof(account, deliver, b"NATS/1.0 204\r\n\r\n" if chunk_index else b"")
+            return ""
+        except trio.TooSlowError:
+            self._send_eof(account, deliver, b"NATS/1.0 408 No Flow Response\r\n\r\n")
+            return "no flow response"
+        except ApiError as error:
+            self._send_eof(account, deliver, f"NATS/1.0 500 {error}\r\n\r\n".encode())
+            return str(error)
+        finally:
+            del self._active[token]
+            self._store.unsubscribe(subscriptions)
+
+    def _send_eof(self, account: int, deliver: bytes, status: bytes) -> None:
+        self._publish(account, deliver, b"", len(status), status)
+
+    async def _generate_archive(
+        self, stream: Stream, state: dict[str, Any], *, consumers: bool
+    ) -> AsyncIterator[bytes]:
+        """Yield the compressed archive incrementally."""
+        compressor = S2Session("s2_fast")
+        views = (await self._store.query(stream.group, {"states": {}}))["consumers"] if consumers else []
+        yield compressor.compress(encode_archive_head(state, views))
+        next_seq, last = state["first_seq"], state["last_seq"]
+        while next_seq and state["messages"]:
+            next_seq, data = await self._store.archive(stream.group, next_seq, last, max_bytes=CHUNK_BYTES)
+            yield compressor.compress(data)
+        yield compressor.compress(END)
+
+    # Restore.
+
+    def receive(self, account: Account, name: str, on_received: Callable[[IO[bytes]], Awaitable[bytes]]) -> str:
+        """Start receiving a backup and return the upload subject.
+
+        `on_received` restores it and returns the final response.
+        """
+        token = _generate_token()
+        subject = f"{_RESTORE_PREFIX}.{name}.{token}"
+        subscriptions = [(account.number, subject, "", BACKUP_TAG)]
+        sender, chunks = trio.open_memory_channel[Delivery](float("inf"))
+        self._active[token] = sender
+        # Subscribe before the client learns the subject.
+        self._store.subscribe(subscriptions)
+        self._advise(account.number, backup_event("RESTORE_CREATE", account.name, name))
+
+        async def run_transfer() -> None:
+            started_at = rfc3339(time.time_ns())
+            size = await self._receive(subscriptions, token, chunks, on_received)
+            details = {"start": started_at, "end": rfc3339(time.time_ns()), "bytes": size}
+            self._advise(account.number, backup_event("RESTORE_COMPLETE", account.name, name, **details))
+
+        self._nursery.start_soon(run_transfer)
+        return subject
+
+    async def _receive(
+        self,
+        subscriptions: list[Subscription],
+        token: str,
+        chunks: trio.MemoryReceiveChannel[Delivery],
+        on_received: Callable[[IO[bytes]], Awaitable[bytes]],
+    ) -> int:
+        """Spool chunks until the upload ends or times out. Return the number of bytes received."""
+        account = subscriptions[0][0]
+        try:
+            with tempfile.SpooledTemporaryFile(max_size=IN_MEMORY_BYTES, dir=self._spool_directory) as spool:
+                while True:
+                    with trio.move_on_after(TIMEOUT_S) as scope:
+                        event = await chunks.receive()
+                    if scope.cancelled_caught or not event.reply:
+                        return spool.tell()
+                    chunk = event.payload
+                    if not chunk:
+                        break
+                    spool.write(chunk)
+                    self._publish(account, event.reply, b"", 0, b"")
+                size = spool.tell()
+                spool.seek(0)
+                self._publish(account, event.reply, b"", 0, await on_received(spool))
+                return size
+        except OSError as error:
+            text = f"-ERR 'restore failed: cannot write a temporary file: {error.strerror}'"
+            self._publish(account, event.reply, b"", 0, text.encode())
+            return 0
+        finally:
+            del self._active[token]
+            self._store.unsubscribe(subscriptions)
+
+    async def load(
+        self, store: Callable[[bytes], Awaitable[object]], spool: IO[bytes], state: object
+    ) -> dict[str, SavedConsumer]:
+        """Pass a backup's messages to `store` and return its consumers.
+
+        `state` comes from the request. Raise ApiError on failure.
+        """
+        try:
+            backup = await trio.to_thread.run_sync(open_backup, spool, msgspec.convert(state or {}, StreamBounds))
+            for consumer in backup.consumers.items():
+                check_batch_size(len(msgspec.json.encode(consumer)), max_payload=self._max_payload)
+            reader = split_batches(backup.data)
+            while batch := await trio.to_thread.run_sync(lambda: next(reader, None)):
+                check_batch_size(len(batch.entries), max_payload=self._max_payload)
+                await store(batch.entries)
+        except (ValueError, OSError, RecursionError) as error:
+            raise ApiError(ErrorCode.RESTORE_FAILED, f"restore failed: {error}") from None
+        if backup.last_seq:
+            await store(encode_entry("", b"", seq=backup.last_seq))
+        return backup.consumers
+
+
+def _generate_token() -> str:
+    return "".join(random.choices(_ALPHABET, k=_TOKEN_CHARS))

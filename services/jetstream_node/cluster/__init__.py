@@ -1,0 +1,1 @@
+"""JetStream cluster membership, peer liveness and leader tracking."""

@@ -1,0 +1,122 @@
+"""Tracks the leader of each Raft group, and lets tasks wait for leader changes."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from msgspec import Struct
+
+from services.jetstream_node.meta.signals import GroupSignals
+
+HANDOFF_WINDOW_NS: Final = 4_000_000_000
+"""How long a former leader sends handoff notices to its successor."""
+TRANSFER_TIMEOUT_S: Final = 0.5
+"""Maximum time for which a leader holds back new requests during a leadership transfer."""
+
+
+class Transferee(Struct, frozen=True):
+    """The node that took over leadership, and its term."""
+
+    node_id: int
+    term: int
+
+
+class LeaderTracker:
+    """The known leaders of this node's Raft groups."""
+
+    def __init__(self, local_id: int) -> None:
+        self.local_id = local_id
+        self.elections_won = 0
+        self._leaders: dict[int, tuple[int, int]] = {}
+        self._offline_since: dict[int, int] = {}
+        self._stepped_down_at: dict[int, int] = {}
+        self._terms: dict[int, int] = {}
+        self._transferring: set[int] = set()
+        self._signals = GroupSignals()
+
+    def update(self, group: int, leader: int, *, term: int) -> None:
+        """Record a group's leader, or 0 if it has none."""
+        self._terms[group] = term
+        previous = self._leaders.get(group, (0, 0))[0]
+        if previous != leader:
+            self._leaders[group] = leader, time.time_ns()
+            self.elections_won += leader == self.local_id and term > 1
+            if previous == self.local_id:
+                self._stepped_down_at[group] = time.time_ns()
+                self._transferring.discard(group)
+        self._signals.notify(group)
+
+    def forget(self, group: int) -> None:
+        """Drop the state of a group that this node has left."""
+        self._leaders.pop(group, None)
+        self._stepped_down_at.pop(group, None)
+        self._terms.pop(group, None)
+        self._transferring.discard(group)
+
+    def mark_offline(self, node_id: int) -> None:
+        """Treat the groups led by an unreachable node as leaderless until it returns or they elect another leader."""
+        self._offline_since[node_id] = time.time_ns()
+
+    def mark_online(self, node_id: int, *, restarted: bool) -> None:
+        """Mark a node as reachable. If it `restarted`, it leads no group until it is elected again."""
+        offline_ns = self._offline_since.pop(node_id, 0)
+        for group, (leader, since_ns) in self._leaders.items() if offline_ns else ():
+            if restarted and leader == node_id and since_ns < offline_ns:
+                self._leaders[group] = 0, 0
+            self._signals.notify(group)
+
+    def leader_of(self, group: int) -> int:
+        """Return the ID of the group's leader, or 0 if none is known or it is unreachable."""
+        leader = self._leaders.get(group, (0, 0))[0]
+        return 0 if leader in self._offline_since else leader
+
+    def term(self, group: int) -> int:
+        """Return the Raft term as of the last role change."""
+        return self._terms.get(group, 0)
+
+    def since_ns(self, group: int) -> int:
+        """Return the wall-clock time of the last leader change."""
+        return self._leaders.get(group, (0, 0))[1]
+
+    def is_leader(self, group: int) -> bool:
+        """Return whether this node leads the group."""
+        return self.leader_of(group) == self.local_id
+
+    def transferee(self, group: int) -> Transferee | None:
+        """Return the new leader if this node recently stepped down, otherwise None."""
+        leader = self.leader_of(group)
+        return Transferee(leader, self._terms[group]) if leader and self._recently_stepped_down(group) else None
+
+    def begin_transfer(self, group: int) -> None:
+        """Record the start of a leadership transfer, during which new requests wait."""
+        if self.is_leader(group):
+            self._transferring.add(group)
+
+    def is_transferring(self, group: int) -> bool:
+        """Return whether this node is transferring leadership or recently stepped down."""
+        return group in self._transferring or self._recently_stepped_down(group)
+
+    def _recently_stepped_down(self, group: int) -> bool:
+        return not self.is_leader(group) and time.time_ns() < self._stepped_down_at.get(group, 0) + HANDOFF_WINDOW_NS
+
+    async def wait_for_leader(self, group: int, *, timeout_s: float) -> int:
+        """Wait until the group has a leader and return its ID, or 0 on timeout."""
+        if group in self._transferring:
+            await self.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
+            self._transferring.discard(group)
+        return await self._signals.wait_for(group, lambda: self.leader_of(group), timeout_s=timeout_s)
+
+    async def wait_elected(self, group: int, term: int, *, timeout_s: float) -> bool:
+        """Wait for the outcome of the election for `term` and return whether this node leads in that term."""
+
+        def is_decided() -> bool:
+            current_term = self._terms.get(group, 0)
+            return current_term > term or (current_term == term and self.leader_of(group) > 0)
+
+        await self._signals.wait_for(group, is_decided, timeout_s=timeout_s)
+        return self.is_leader(group) and self._terms[group] == term
+
+    async def wait_stepped_down(self, group: int, *, timeout_s: float) -> None:
+        """Wait until this node no longer leads the group."""
+        await self._signals.wait_for(group, lambda: not self.is_leader(group), timeout_s=timeout_s)

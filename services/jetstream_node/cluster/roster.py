@@ -1,0 +1,66 @@
+"""Known peers and their liveness. The table is bounded, so bogus announcements cannot exhaust memory."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.jetstream_node.meta.announcement import Announcement
+from services.jetstream_node.streams.subjects import short_hash
+
+OFFLINE_AFTER_NS: Final = 5_000_000_000
+"""A node is considered offline after this long without an announcement."""
+NODES_MAX: Final = 1000
+
+
+class Roster:
+    """The latest announcement of each node in this cluster and domain."""
+
+    __slots__ = ("_peers", "local")
+
+    def __init__(self, local: Announcement) -> None:
+        self.local = local
+        self._peers: dict[int, tuple[Announcement, int]] = {}
+
+    def update(self, announcement: Announcement, now_ns: int) -> bool:
+        """Record an announcement. Return whether it is new or has changed."""
+        if (announcement.cluster, announcement.domain) != (
+            self.local.cluster,
+            self.local.domain,
+        ) or announcement.number == self.local.number:
+            return False
+        before = self._peers.get(announcement.number)
+        if before is None and len(self._peers) >= NODES_MAX:
+            return False
+        self._peers[announcement.number] = announcement, now_ns
+        return before is None or before[0] != announcement
+
+    def mark_offline(self, node_id: int) -> None:
+        """Mark a node as offline until its next announcement."""
+        if node_id in self._peers:
+            announcement, last_seen_ns = self._peers[node_id]
+            self._peers[node_id] = replace(announcement, leaves=True), last_seen_ns
+
+    def peers(self) -> dict[int, Announcement]:
+        """Return the latest announcement of every other node, including offline ones."""
+        return {node_id: announcement for node_id, (announcement, _) in self._peers.items()}
+
+    def is_online(self, node_id: int, now_ns: int) -> bool:
+        """Return whether a node is currently reachable."""
+        if node_id == self.local.number:
+            return True
+        announcement, last_seen_ns = self._peers.get(node_id, (None, 0))
+        return announcement is not None and not announcement.leaves and now_ns - last_seen_ns < OFFLINE_AFTER_NS
+
+    def online_nodes(self, now_ns: int) -> list[Announcement]:
+        """Return the announcements of all online nodes, starting with this one."""
+        return [
+            self.local,
+            *(announcement for node_id, announcement in self.peers().items() if self.is_online(node_id, now_ns)),
+        ]
+
+
+def peer_id(name: str) -> str:
+    """Return the peer ID that the API reports for a server name."""
+    return short_hash(name)

@@ -1,1 +1,0 @@
-"""Streams that hold what other streams hold: mirrors and sources."""

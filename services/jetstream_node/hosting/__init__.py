@@ -1,1 +1,0 @@
-"""What a node does about the streams that it is to have: opens, serves, moves and removes them."""

@@ -1,0 +1,131 @@
+"""Selects the peers of a stream.
+
+Nodes with the fewest streams are preferred, which spreads both replicas and leaders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Final
+
+from msgspec import Struct
+
+from services.jetstream_node.schema.errors import ApiError
+from services.shared.wire.jetstream_errors import ErrorCode
+
+EXCLUDE_TAG: Final = "!jetstream"
+
+
+class Candidate(Struct, frozen=True, kw_only=True):
+    """A node considered for placement. The byte counts are its unreserved capacity."""
+
+    node_id: int
+    name: str
+    cluster: str
+    tags: Collection[str]
+    is_online: bool
+    streams: int
+    memory_bytes: int
+    file_bytes: int
+
+
+class _RejectionReasons:
+    """The distinct reasons for which nodes were rejected, with tag mismatches last."""
+
+    def __init__(self) -> None:
+        self._texts: dict[str, None] = {}
+        self._tags: dict[str, dict[str, None]] = {"tags not matched": {}, "tags excluded": {}}
+
+    def add(self, text: str) -> bool:
+        self._texts[text] = None
+        return False
+
+    def add_tag(self, text: str, tag: str) -> bool:
+        self._tags[text][tag] = None
+        return False
+
+    def texts(self) -> list[str]:
+        return [*self._texts, *(f"{text} {list(tags)}" for text, tags in self._tags.items() if tags)]
+
+
+def select_peers(
+    config: Mapping[str, Any],
+    candidates: Sequence[Candidate],
+    *,
+    unique_tag: str = "",
+    current_peers: Sequence[int] = (),
+) -> tuple[int, ...]:
+    """Return one node ID per replica, keeping eligible `current_peers`. Raise ApiError if too few nodes qualify."""
+    replicas, placement = config["num_replicas"], config["placement"] or {}
+    reasons = _RejectionReasons()
+    eligible = [candidate for candidate in candidates if _is_eligible(candidate, config, placement, reasons)]
+    prefix = _unique_tag_prefix(placement, unique_tag)
+    # Offline nodes may be selected as long as a quorum is online.
+    max_offline = (replicas - 1) // 2
+    chosen: list[Candidate] = []
+    seen_tags: set[str] = set()
+    ranked = sorted(eligible, key=lambda candidate: _rank(candidate, config, current_peers))
+    for candidate in ranked:
+        if len(chosen) == replicas:
+            break
+        if not candidate.is_online and sum(not other.is_online for other in chosen) >= max_offline:
+            reasons.add("peer offline")
+            continue
+        unique_tags = {tag.lower() for tag in candidate.tags if prefix and tag.lower().startswith(prefix)}
+        if prefix and (not unique_tags or unique_tags & seen_tags):
+            reasons.add("server tag not unique")
+            continue
+        seen_tags |= unique_tags
+        chosen.append(candidate)
+    if len(chosen) < replicas:
+        raise ApiError(ErrorCode.NO_SUITABLE_PEERS, ", ".join(("no suitable peers for placement", *reasons.texts())))
+    return tuple(candidate.node_id for candidate in chosen)
+
+
+def _is_eligible(
+    candidate: Candidate, config: Mapping[str, Any], placement: Mapping[str, Any], reasons: _RejectionReasons
+) -> bool:
+    tags = {tag.lower() for tag in candidate.tags}
+    if placement.get("cluster", candidate.cluster) != candidate.cluster:
+        return False
+    if EXCLUDE_TAG in tags:
+        return reasons.add("exclude tag set")
+    for tag in placement.get("tags", ()):
+        name = tag.removeprefix("!")
+        if tag == name and name.lower() not in tags:
+            return reasons.add_tag("tags not matched", name)
+        if tag != name and name.lower() in tags:
+            return reasons.add_tag("tags excluded", name)
+    if max(config["max_bytes"], 0) > _available_bytes(candidate, config):
+        return reasons.add("insufficient storage")
+    return True
+
+
+def _available_bytes(candidate: Candidate, config: Mapping[str, Any]) -> int:
+    return candidate.memory_bytes if config["storage"] == "memory" else candidate.file_bytes
+
+
+def _rank(
+    candidate: Candidate, config: Mapping[str, Any], current_peers: Sequence[int]
+) -> tuple[bool, int, bool, int, int, int]:
+    """Return the sort key: online current peers first, then online nodes, fewest streams and most free space."""
+    stays = candidate.is_online and candidate.node_id in current_peers
+    position = current_peers.index(candidate.node_id) if stays else 0
+    return (
+        not stays,
+        position,
+        not candidate.is_online,
+        candidate.streams,
+        -_available_bytes(candidate, config),
+        candidate.node_id,
+    )
+
+
+def _unique_tag_prefix(placement: Mapping[str, Any], unique_tag: str) -> str:
+    """Return the prefix of the tag that must differ between replicas.
+
+    A placement tag with that prefix disables the rule.
+    """
+    prefix = unique_tag.lower()
+    named = any(tag.lower().startswith(prefix) for tag in placement.get("tags", ()))
+    return "" if not prefix or named else prefix

@@ -1,0 +1,1 @@
+"""JetStream monitoring endpoints and health checks."""

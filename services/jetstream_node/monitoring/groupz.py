@@ -1,0 +1,122 @@
+"""Builds the response to `GROUPZ`: every stream's assignment, this node's replicas, and its disk."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import msgspec
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.monitoring.health import HealthMonitor
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.shared.engine.operations import Status
+from services.shared.engine.streams import META
+from services.shared.process.node_usage import own_usage
+from services.shared.system.reports import ConsumerStatus, Disk, Follower, Group, JetStreamReport, Process, Replica
+from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
+
+
+class GroupzOptions(msgspec.Struct, frozen=True):
+    """Selects a stream whose consumers are included in the report."""
+
+    account: str = ""
+    stream: str = ""
+
+
+class _Progress(msgspec.Struct, frozen=True):
+    node: int
+    lag: int
+    current: bool
+
+
+class _RaftStatus(msgspec.Struct, frozen=True):
+    leader: int = 0
+    term: int = 0
+    voters: list[int] = []
+    is_changing: bool = False
+    others: list[_Progress] = []
+
+
+class _Status(msgspec.Struct, frozen=True):
+    groups: dict[int, _RaftStatus]
+    disk: Disk
+
+
+class GroupReporter:
+    """Builds the `GROUPZ` report of this node."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        machine: MetaStateMachine,
+        nodes: Membership,
+        leaders: LeaderTracker,
+        health: HealthMonitor,
+    ) -> None:
+        self._store = store
+        self._machine = machine
+        self._nodes = nodes
+        self._leaders = leaders
+        self._health = health
+
+    async def report(self, options: GroupzOptions) -> JetStreamReport:
+        """Collect the current state."""
+        health = await self._health.state(with_replicas=True)
+        status = msgspec.convert(await self._store.operate(Status()), _Status, str_keys=True)
+        local_id, name_of = self._leaders.local_id, self._nodes.name_of
+        members = sorted(map(name_of, {*self._machine.nodes, local_id}))
+        replica = self._replica(status.groups.get(META), health.meta)
+        groups = [Group(configured_replicas=len(members), peers=members, replica=replica)]
+        for assignment in self._machine.by_group.values():
+            problem = health.streams.get(assignment.group, "")
+            group = Group(
+                account=assignment.account,
+                stream=assignment.config["name"],
+                storage=assignment.config["storage"],
+                configured_replicas=assignment.config["num_replicas"],
+                peers=sorted(map(name_of, assignment.hosts)),
+                is_moving=bool(assignment.order),
+                replica=self._replica(status.groups.get(assignment.group), problem)
+                if local_id in assignment.hosts
+                else None,
+            )
+            groups.append(group)
+        return JetStreamReport(
+            name=name_of(local_id),
+            reachable={
+                name_of(announcement.number): announcement.server_id for announcement in self._nodes.online_nodes()
+            },
+            groups=[] if self._health.defers_to_hub else groups,
+            is_lame_duck=health.is_lame_duck,
+            storage_error=health.storage,
+            disk=status.disk,
+            elections=self._leaders.elections_won,
+            cluster_protocol=CLUSTER_PROTOCOL,
+            store_format=self._machine.store_format,
+            process=msgspec.convert(own_usage(), Process | None, from_attributes=True),
+            consumers=await self._consumers(options),
+        )
+
+    def _replica(self, status: _RaftStatus | None, problem: str) -> Replica:
+        if status is None:
+            return Replica(problem=problem or "it is not open yet")
+        name_of = self._nodes.name_of
+        return Replica(
+            problem=problem,
+            leader=name_of(status.leader) if status.leader else "",
+            term=status.term,
+            voters=sorted(map(name_of, status.voters)),
+            is_changing=status.is_changing,
+            followers=[Follower(name_of(other.node), other.current, other.lag) for other in status.others],
+        )
+
+    async def _consumers(self, options: GroupzOptions) -> list[ConsumerStatus]:
+        assignment = self._machine.assignments.get((options.account, options.stream))
+        if assignment is not None and self._leaders.is_leader(assignment.group):
+            with suppress(ApiError):  # deleted concurrently
+                view = await self._store.query(assignment.group, {"consumers": {}})
+                return msgspec.convert(view["consumers"], list[ConsumerStatus])
+        return []

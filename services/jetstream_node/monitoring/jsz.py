@@ -1,0 +1,240 @@
+"""Builds the `JSZ` response: totals, and details per account and stream."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, Final
+
+from msgspec import Struct
+
+from services.jetstream_node.api.request import build_consumer_info
+from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
+from services.jetstream_node.schema.config import API_LEVEL
+from services.jetstream_node.streams.config import render_stream_config
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.wire.times import rfc3339
+
+FIELDS: Final = {
+    "account": "string",
+    "accounts": "bool",
+    "streams": "bool",
+    "consumer": "bool",
+    "direct_consumer": "bool",
+    "config": "bool",
+    "leader_only": "bool",
+    "stream_leader_only": "bool",
+    "offset": "int",
+    "limit": "int",
+    "raft": "bool",
+}
+"""Request options and their types."""
+ACCOUNTS_PAGE: Final = 1024
+DEFAULT_SYNC_INTERVAL_NS: Final = 120_000_000_000
+"""Reported as `sync_interval` when every write is fsynced before it is acknowledged."""
+UNLIMITED: Final = (1 << 64) - 1
+
+
+class NodeInfo(Struct, frozen=True, kw_only=True):
+    """The node's identity, settings and limits."""
+
+    server_id: str
+    leader: str
+    settings: JetStreamOptions
+    store_dir: str
+    memory_bytes: int
+    file_bytes: int
+
+
+class StreamStats(Struct, frozen=True, kw_only=True):
+    """State of this node's streams, keyed by Raft group.
+
+    `streams` holds the `info` query results. `consumers`, `clusters` and `sources` are filled on request. `led` are the
+    groups that this node leads. `meta` describes the meta group and is empty on a standalone node.
+    """
+
+    streams: Mapping[int, Mapping[str, Any]]
+    consumers: Mapping[int, Sequence[Mapping[str, Any]]]
+    clusters: Mapping[int, Mapping[str, Any]]
+    sources: Mapping[int, Mapping[str, Any]]
+    led: Collection[int]
+    meta: Mapping[str, Any]
+
+    def local_streams(self, account: Account) -> list[Stream]:
+        """Return the account's streams that have a replica on this node."""
+        return [stream for stream in account.streams.values() if stream.group in self.streams]
+
+    def consumer_count(self, stream: Stream) -> int:
+        """Return the number of consumers of a stream."""
+        count: int = self.streams[stream.group]["state"]["consumer_count"]
+        return count
+
+
+def build_config(node_info: NodeInfo) -> dict[str, Any]:
+    """Return the node's JetStream configuration."""
+    settings = node_info.settings
+    always = {} if settings.sync_interval_ns else {"sync_always": True}
+    return {
+        "max_memory": node_info.memory_bytes,
+        "max_storage": node_info.file_bytes,
+        "store_dir": node_info.store_dir,
+        "sync_interval": settings.sync_interval_ns or DEFAULT_SYNC_INTERVAL_NS,
+        **always,
+        **({"domain": settings.domain} if settings.domain else {}),
+        **({"compress_ok": True} if settings.max_memory_bytes > 0 and settings.max_file_bytes > 0 else {}),
+        **({"unique_tag": settings.unique_tag} if settings.unique_tag else {}),
+        **({"strict": True} if settings.strict else {}),
+    }
+
+
+def build_limits(settings: JetStreamOptions) -> dict[str, Any]:
+    """Return the server-wide limits that are set."""
+    entries = {
+        "max_request_batch": settings.limits.max_request_batch,
+        "max_ack_pending": settings.limits.max_ack_pending,
+        "max_duplicate_window": settings.limits.duplicate_window_ns,
+        "default_max_consumers": settings.limits.default_max_consumers,
+    }
+    return {name: value for name, value in entries.items() if value}
+
+
+def build_stats(accounts: Collection[Account], stats: StreamStats) -> dict[str, Any]:
+    """Return the usage totals across all accounts."""
+    enabled = [account for account in accounts if account.limits is not None]
+    return {
+        **_used_bytes([stream for account in enabled for stream in stats.local_streams(account)], stats),
+        "reserved_memory": _reserved_bytes(enabled, stats, "memory"),
+        "reserved_storage": _reserved_bytes(enabled, stats, "file"),
+        "accounts": len(enabled),
+        "ha_assets": _count_ha_assets(enabled, stats),
+        "api": {
+            "level": API_LEVEL,
+            "total": sum(account.requests for account in enabled),
+            "errors": sum(account.errors for account in enabled),
+        },
+    }
+
+
+def _reserved_bytes(accounts: Collection[Account], stats: StreamStats, storage: str) -> int:
+    """Return the sum of `max_bytes` over the local streams with this storage type."""
+    configs = [stream.config for account in accounts for stream in stats.local_streams(account)]
+    return sum(max(config["max_bytes"], 0) for config in configs if config["storage"] == storage)
+
+
+def _count_ha_assets(accounts: Collection[Account], stats: StreamStats) -> int:
+    """Count the replicated groups on this node, including the meta group."""
+    streams = [
+        stream for account in accounts for stream in stats.local_streams(account) if len(stream.assignment.hosts) > 1
+    ]
+    return len(streams) + bool(stats.meta)
+
+
+def _used_bytes(streams: Collection[Stream], stats: StreamStats) -> dict[str, int]:
+    used = {"memory": 0, "file": 0}
+    for stream in streams:
+        used[stream.config["storage"]] += _state(stream, stats).get("bytes", 0)
+    return {"memory": used["memory"], "storage": used["file"]}
+
+
+def _state(stream: Stream, stats: StreamStats) -> Mapping[str, Any]:
+    state: Mapping[str, Any] = stats.streams.get(stream.group, {}).get("state", {})
+    return state
+
+
+def build_jsz(
+    node_info: NodeInfo, accounts: Collection[Account], stats: StreamStats, options: Mapping[str, Any], *, now_ns: int
+) -> dict[str, Any]:
+    """Build the response with the level of detail that `options` requests."""
+    enabled = sorted((account for account in accounts if account.limits is not None), key=lambda item: item.name)
+    streams = [stream for account in enabled for stream in stats.local_streams(account)]
+    led = [stream for stream in streams if stream.group in stats.led]
+    states = [_state(stream, stats) for stream in streams]
+    consumers, consumers_led = (sum(map(stats.consumer_count, item)) for item in (streams, led))
+    wants_streams = bool(options.get("streams") or options.get("consumer"))
+    detailed = wants_streams or bool(options.get("accounts") or options.get("account"))
+    with_raft = bool(options.get("raft"))
+    response = {
+        **build_stats(accounts, stats),
+        "server_id": node_info.server_id,
+        "now": rfc3339(now_ns),
+        "config": build_config(node_info),
+        "limits": build_limits(node_info.settings),
+        "streams": len(streams),
+        **({"streams_leader": len(led)} if with_raft and led else {}),
+        "consumers": consumers,
+        **({"consumers_leader": consumers_led} if with_raft and consumers_led else {}),
+        "messages": sum(state.get("messages", 0) for state in states),
+        "bytes": sum(state.get("bytes", 0) for state in states),
+        **({"meta_cluster": stats.meta} if stats.meta else {}),
+    }
+    if detailed:
+        selected = [account for account in enabled if options.get("account", "") in ("", account.name)]
+        offset = max(options.get("offset", 0), 0)
+        page = selected[offset : offset + (options.get("limit", 0) or ACCOUNTS_PAGE)]
+        details = [
+            build_account_detail(account, stats, options, streams=wants_streams, now_ns=now_ns) for account in page
+        ]
+        if details:
+            response["account_details"] = details
+    return response | {"total": len(enabled)}
+
+
+def build_account_detail(
+    account: Account, stats: StreamStats, options: Mapping[str, Any], *, streams: bool, now_ns: int
+) -> dict[str, Any]:
+    """Return one account's usage, with stream details if `streams` is true."""
+    limits_ = account.limits
+    memory, storage = (limits_.max_memory_bytes, limits_.max_file_bytes) if limits_ is not None else (0, 0)
+    detail = {
+        "name": account.name,
+        "id": account.name,
+        **_used_bytes(stats.local_streams(account), stats),
+        "reserved_memory": memory if memory >= 0 else UNLIMITED,
+        "reserved_storage": storage if storage >= 0 else UNLIMITED,
+        "accounts": 0,
+        "ha_assets": 0,
+        "api": {"level": 0, "total": account.requests, "errors": account.errors},
+    }
+    selected = [
+        stream
+        for stream in stats.local_streams(account)
+        if not options.get("stream_leader_only") or stream.group in stats.led
+    ]
+    if streams and selected:
+        detail["stream_detail"] = [
+            _build_stream_detail(stream, stats, options, now=rfc3339(now_ns)) for stream in selected
+        ]
+    return detail
+
+
+def _build_stream_detail(stream: Stream, stats: StreamStats, options: Mapping[str, Any], *, now: str) -> dict[str, Any]:
+    with_config, cluster = bool(options.get("config")), stats.clusters.get(stream.group, {})
+    detail = {
+        "name": stream.name,
+        "created": stream.created,
+        "cluster": cluster,
+        **({"config": render_stream_config(stream.config)} if with_config else {}),
+        "state": _state(stream, stats),
+    }
+    consumers: dict[str, list[dict[str, Any]]] = {"consumer_detail": [], "direct_consumer_detail": []}
+    for view in sorted(stats.consumers.get(stream.group, ()), key=lambda view: str(view["name"])):
+        consumer = Consumer(view["name"], build_consumer_config(view["config"]), view["created"])
+        info = build_consumer_info(stream, consumer, dict(view), render_consumer_config(consumer.config), now=now)
+        if not with_config:
+            del info["config"]
+        consumers["direct_consumer_detail" if consumer.config["direct"] else "consumer_detail"].append(info)
+    if not options.get("direct_consumer"):
+        del consumers["direct_consumer_detail"]
+    details = {name: infos for name, infos in consumers.items() if infos and options.get("consumer")}
+    group_names = (
+        _build_group_names(cluster, consumers["consumer_detail"])
+        if options.get("raft") and "raft_group" in cluster
+        else {}
+    )
+    return detail | details | dict(stats.sources.get(stream.group, {})) | group_names
+
+
+def _build_group_names(cluster: Mapping[str, Any], consumers: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Return the Raft group names of a stream and its consumers."""
+    entries = [{"name": info["name"], "raft_group": info["cluster"].get("raft_group", "")} for info in consumers]
+    return {"stream_raft_group": cluster["raft_group"], **({"consumer_raft_groups": entries} if entries else {})}

@@ -1,1 +1,0 @@
-"""The servers that keep streams together: who is there, how they become a group, who gets which stream."""

@@ -1,0 +1,1 @@
+"""This node's stream replicas: opening, serving, moving and removing them."""

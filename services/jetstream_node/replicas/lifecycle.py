@@ -1,0 +1,172 @@
+"""Subscriptions and consumers of the streams that this node leads.
+
+Clients depend on the order: a stream accepts messages before its creation is reported, and stops accepting them before
+it is removed. Callers validate requests first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
+from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams import advisories
+from services.jetstream_node.streams.advisories import Advisory
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.jetstream_node.streams.staging import is_staged
+from services.jetstream_node.streams.subjects import (
+    Subscription,
+    iter_consumer_subscriptions,
+    iter_stream_subscriptions,
+)
+from services.shared.engine.streams import GROUP_BITS, PUBLISH
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+class StreamLifecycle:
+    """Keeps the registry's consumers and the stream worker's subscriptions up to date."""
+
+    __slots__ = ("_advise", "_domain", "_served", "_staged", "_store", "source_links")
+
+    def __init__(
+        self, store: StreamStore, *, domain: str, source_links: SourceLinks, advise: Callable[[int, Advisory], None]
+    ) -> None:
+        self._store = store
+        self._domain = domain
+        self._advise = advise
+        self._served: dict[int, tuple[Account, Stream, set[Subscription]]] = {}
+        self._staged: set[int] = set()
+        self.source_links = source_links
+
+    def advise(self, account: Account, advisory: Advisory) -> None:
+        """Publish an advisory in an account."""
+        self._advise(account.number, advisory)
+
+    # Streams.
+
+    async def serve(self, account: Account, stream: Stream) -> None:
+        """Load a stream's consumers and subscribe to its subjects after becoming its leader."""
+        result = await self._store.query(stream.group, {"consumers": {}})
+        stream.consumers = {
+            view["name"]: Consumer(
+                view["name"], build_consumer_config(view["config"]), view["created"], view.get("watch", 0)
+            )
+            for view in result["consumers"]
+        }
+        stream_subscriptions = set(iter_stream_subscriptions(account, stream, domain=self._domain))
+        self._served[stream.group] = account, stream, stream_subscriptions
+        if is_staged(stream.config):
+            self._staged.add(stream.group)
+        else:
+            self._subscribe(account, stream, stream_subscriptions)
+
+    def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
+        subscriptions = sorted(stream_subscriptions)
+        for consumer in stream.consumers.values():
+            subscriptions += self._consumer_subscriptions(account, stream, consumer)
+            self._watch(account, consumer)
+        self._store.subscribe(subscriptions)
+        self.source_links.start(account, stream)
+
+    def drain(self, group: int) -> None:
+        """Withdraw interest in a stream's subjects before a leadership transfer.
+
+        In-flight messages are still accepted.
+
+        Publishers get "no responders" immediately and can retry.
+        """
+        self._store.withdraw_interest(self._publish_subscriptions(group))
+
+    def resume(self, group: int) -> None:
+        """Undo `drain` after a failed leadership transfer."""
+        self._store.subscribe(self._publish_subscriptions(group))
+
+    def _publish_subscriptions(self, group: int) -> list[Subscription]:
+        """Return the subscriptions through which a served stream receives publishes."""
+        _, _, stream_subscriptions = self._served.get(group, (None, None, set[Subscription]()))
+        return sorted(
+            subscription for subscription in stream_subscriptions if subscription[-1] == group << GROUP_BITS | PUBLISH
+        )
+
+    def stop_serving(self, group: int, *, deleted: bool) -> None:
+        """Stop serving a stream because leadership was lost or the stream was `deleted`."""
+        account, stream, stream_subscriptions = self._served.pop(group)
+        self.source_links.stop(group)
+        self._staged.discard(group)
+        subscriptions = sorted(stream_subscriptions)
+        for consumer in stream.consumers.values():
+            self._unwatch(consumer)
+            subscriptions += self._consumer_subscriptions(account, stream, consumer)
+            if deleted:
+                self._advise(account.number, advisories.consumer_action(stream.name, consumer.name, "delete"))
+        self._store.unsubscribe(subscriptions)
+        stream.consumers = {}
+        if deleted:
+            self._advise(account.number, advisories.stream_action(stream.name, "delete"))
+
+    def reconfigure(self, group: int) -> None:
+        """Update a stream's subscriptions and sources after a configuration change."""
+        if group not in self._served:
+            return
+        account, stream, before = self._served[group]
+        after = set(iter_stream_subscriptions(account, stream, domain=self._domain))
+        self._served[group] = account, stream, after
+        if group in self._staged and not is_staged(stream.config):
+            self._staged.discard(group)
+            self._subscribe(account, stream, after)
+            return
+        self._store.unsubscribe(sorted(before - after))
+        self._store.subscribe(sorted(after - before))
+        self.source_links.start(account, stream)
+
+    # Consumers.
+
+    async def create_consumer(
+        self, account: Account, stream: Stream, config: Config, *, name: str, created: str
+    ) -> dict[str, Any]:
+        """Create or update a consumer and return its state."""
+        before = stream.consumers.get(name)
+        created = before.created if before else created
+        command = {"name": name, "config": render_consumer_config(config), "created": created}
+        view = await self._store.execute(stream.group, {"create_consumer": command})
+        if stream.group not in self._served:
+            raise ApiError(ErrorCode.UNAVAILABLE)  # leadership lost; the new leader serves the consumer
+        if before is not None:
+            self._store.unsubscribe(self._consumer_subscriptions(account, stream, before))
+            self._unwatch(before)
+        consumer = stream.consumers[name] = Consumer(name, config, created, view.get("watch", 0))
+        if stream.group not in self._staged:
+            self._store.subscribe(self._consumer_subscriptions(account, stream, consumer))
+            self._watch(account, consumer)
+        if before is None:
+            self._advise(account.number, advisories.consumer_action(stream.name, name, "create"))
+        return view
+
+    async def delete_consumer(self, account: Account, stream: Stream, consumer: Consumer) -> None:
+        """Delete a consumer."""
+        await self._store.execute(stream.group, {"delete_consumer": {"name": consumer.name}})
+        self.unregister_consumer(account, stream, consumer.name)
+
+    def unregister_consumer(self, account: Account, stream: Stream, name: str) -> None:
+        """Clean up after a consumer that was deleted by request or for inactivity."""
+        consumer = stream.consumers.pop(name, None)
+        if consumer is not None:
+            self._unwatch(consumer)
+            self._advise(account.number, advisories.consumer_action(stream.name, name, "delete"))
+            self._store.unsubscribe(self._consumer_subscriptions(account, stream, consumer))
+
+    def _consumer_subscriptions(self, account: Account, stream: Stream, consumer: Consumer) -> list[Subscription]:
+        return list(iter_consumer_subscriptions(account, stream, consumer, domain=self._domain))
+
+    def _watch(self, account: Account, consumer: Consumer) -> None:
+        config = consumer.config
+        if consumer.watch and config["deliver_subject"]:
+            self._store.watch(account.number, config["deliver_subject"], config["deliver_group"], consumer.watch)
+
+    def _unwatch(self, consumer: Consumer) -> None:
+        if consumer.watch:
+            self._store.unwatch(consumer.watch)

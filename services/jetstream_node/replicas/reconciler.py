@@ -1,0 +1,321 @@
+"""Reconciles this node's replicas with the assignments in the meta state. Each stream progresses independently."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final, TypeAlias, assert_never
+
+import trio
+
+from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker
+from services.jetstream_node.meta.signals import GroupSignals
+from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from services.jetstream_node.replicas.lifecycle import StreamLifecycle
+from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
+from services.jetstream_node.streams.staging import engine_config
+from services.shared.engine.operations import Assign, Quarantine, epoch
+from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
+
+RETRY_S: Final = 0.25
+"""Delay before retrying a step that failed because of a leader change."""
+REOPEN_S: Final = 5.0
+"""Delay before reopening a stream that failed for lack of disk space or file descriptors."""
+ACK_GRACE_S: Final = 0.05
+"""Time that clients get to ack delivered messages before leadership is transferred."""
+
+LeadershipCallback: TypeAlias = Callable[[Account, Stream, Collection[Consumer], bool], Awaitable[None]]
+
+
+class Reconciler:
+    """Runs `next_step` for each stream until its replica matches the assignment.
+
+    `on_move_complete` records a finished move in the meta state. `on_leadership_change` is called when this node starts
+    or stops leading a replicated stream. `catch_up` returns once all previously committed meta entries are applied.
+    """
+
+    def __init__(
+        self,
+        machine: MetaStateMachine,
+        registry: Registry,
+        store: StreamStore,
+        *,
+        lifecycle: StreamLifecycle,
+        leaders: LeaderTracker,
+        on_move_complete: Callable[[StreamAssignment], Awaitable[None]],
+        on_leadership_change: LeadershipCallback,
+        catch_up: Callable[[], Awaitable[None]],
+        leader_term: Callable[[int], Awaitable[int]],
+        log: Logger,
+    ) -> None:
+        self._machine = machine
+        self._registry = registry
+        self._store = store
+        self._lifecycle = lifecycle
+        self._leaders = leaders
+        self._on_move_complete = on_move_complete
+        self._on_leadership_change = on_leadership_change
+        self._catch_up = catch_up
+        self._log = log
+        self._leader_term = leader_term
+        self._is_suspended = False
+        self._replicas: dict[int, ReplicaState] = {}
+        self._reconciling: set[int] = set()
+        self._signals = GroupSignals()
+        self._nursery: trio.Nursery | None = None
+
+    async def run(
+        self, on_disk: Collection[int] = (), task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> None:
+        """Reconcile the current assignments, then follow changes until cancelled.
+
+        `on_disk` are the groups found at startup. Those that were deleted or moved away are removed; those that the
+        meta group has no record of are quarantined.
+        """
+        for group in on_disk:
+            assignment = self._machine.by_group.get(group)
+            if assignment is None or self._leaders.local_id not in assignment.hosts:
+                self._get_replica(group).on_disk = True
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            for group in [*self._machine.by_group, *self._replicas]:
+                self._schedule(group)
+            task_status.started()
+            await trio.sleep_forever()
+
+    def on_assignment_change(self, change: AssignmentChange) -> None:
+        """Reconcile a stream that was created, updated or deleted."""
+        assignment = change.after or change.before
+        if assignment is None:
+            return
+        if change.before is not None and self._leaders.local_id in change.before.hosts:
+            self._get_replica(assignment.group).on_disk = True
+            if assignment.hosts != change.before.hosts:
+                self._store.operate_nowait(Assign(assignment.group, assignment.hosts))
+        self._schedule(assignment.group)
+        self._signals.notify(assignment.group)
+
+    def on_role_change(self, group: int, role: str) -> None:
+        """Record this node's new Raft role in a stream's group."""
+        replica = self._get_replica(group)
+        replica.is_leader = role == "leader"
+        if replica.is_leader:
+            replica.requested_move = 0  # the previous leader may not have finished the move
+        else:
+            replica.lost_leadership = True  # leadership may return before the next step runs
+        self._schedule(group)
+
+    def on_membership_change(self, group: int, change_index: int) -> None:
+        """Record that a group led by this node has completed a membership change."""
+        self._get_replica(group).completed_move = change_index
+        self._schedule(group)
+
+    def retry_all(self) -> None:
+        """Retry streams that failed to open, since their account may exist now."""
+        for group, replica in list(self._replicas.items()):
+            replica.open_error = ""
+            self._schedule(group)
+
+    def suspend(self, is_suspended: bool) -> None:
+        """Suspend or resume serving all streams."""
+        self._is_suspended = is_suspended
+        for group in list(self._replicas):
+            self._schedule(group)
+
+    def transfer_leadership(self, group: int, transferee: int) -> None:
+        """Start transferring leadership of a group. A `transferee` of 0 selects the most up-to-date follower."""
+        self._store.transfer(group, transferee)
+        self._leaders.begin_transfer(group)
+        if self._nursery is not None:
+            self._nursery.start_soon(self._finish_transfer, group, transferee)
+
+    async def _finish_transfer(self, group: int, transferee: int) -> None:
+        """Wait for acks with delivery stopped, then drain publishes and transfer.
+
+        Resume if no other node takes over.
+        """
+        await self._leaders.wait_stepped_down(group, timeout_s=ACK_GRACE_S)
+        if self._leaders.is_leader(group):
+            self._lifecycle.drain(group)
+            self._store.transfer(group, transferee)
+            await self._leaders.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
+        if self._leaders.is_leader(group):
+            self._lifecycle.resume(group)
+
+    async def wait_transferred(self, groups: Collection[int], *, timeout_s: float) -> None:
+        """Wait until this node no longer leads these groups and has reconciled them."""
+        with trio.move_on_after(timeout_s):
+            for group in groups:
+                await self._leaders.wait_stepped_down(group, timeout_s=timeout_s)
+                # The meta state is checkpointed only while the reconciler is idle.
+                await self.wait_reconciled(group, timeout_s=timeout_s)
+
+    def is_idle(self) -> bool:
+        """Return whether no stream is being reconciled."""
+        return not self._reconciling
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this node has caught up with the meta group since its start."""
+        return self._nursery is not None
+
+    def unavailable_reason(self, assignment: StreamAssignment) -> str:
+        """Return why a stream is not open, or is led but not served here. Return an empty string if it is healthy."""
+        replica = self._replicas.get(assignment.group) or ReplicaState()
+        if not replica.is_open:
+            return f"it cannot be opened: {replica.open_error}" if replica.open_error else "it is not open yet"
+        return "it is not served yet" if replica.is_leader and not replica.is_serving and not assignment.filling else ""
+
+    async def wait_unreplicated_streams(self, *, timeout_s: float) -> None:
+        """Wait until each stream hosted only on this node is serving or has failed to open."""
+        assignments = [
+            assignment
+            for assignment in self._machine.by_group.values()
+            if assignment.hosts == (self._leaders.local_id,)
+        ]
+        with trio.move_on_after(timeout_s):
+            for assignment in assignments:
+                if not assignment.filling:
+                    with suppress(ApiError):
+                        await self.wait_serving(assignment.group, timeout_s=timeout_s)
+
+    async def wait_reconciled(self, group: int, *, timeout_s: float) -> None:
+        """Wait until a stream has no pending steps."""
+        await self._signals.wait_for(group, lambda: group not in self._reconciling, timeout_s=timeout_s)
+
+    async def wait_serving(self, group: int, *, timeout_s: float) -> None:
+        """Wait until this node serves the stream with its current configuration.
+
+        Raise ApiError on failure or timeout.
+        """
+        assignment = self._machine.by_group.get(group)
+        if assignment is None:
+            raise ApiError(ErrorCode.STREAM_NOT_FOUND)
+        replica = self._get_replica(group)
+
+        def is_serving() -> bool:
+            return replica.is_serving and replica.version >= assignment.version
+
+        def is_done() -> bool:
+            return is_serving() or bool(replica.open_error) or group not in self._machine.by_group
+
+        await self._signals.wait_for(group, is_done, timeout_s=timeout_s)
+        if replica.open_error:
+            raise ApiError(ErrorCode.STREAM_CREATE_FAILED, replica.open_error)
+        if not is_serving():
+            raise ApiError(ErrorCode.UNAVAILABLE)
+
+    def _next_step(self, group: int, replica: ReplicaState) -> Step | None:
+        return next_step(
+            self._machine.by_group.get(group), replica, local_id=self._leaders.local_id, is_suspended=self._is_suspended
+        )
+
+    def _get_replica(self, group: int) -> ReplicaState:
+        return self._replicas.setdefault(group, ReplicaState())
+
+    def _schedule(self, group: int) -> None:
+        replica = self._get_replica(group)
+        if self._nursery is None or group in self._reconciling:
+            return
+        if self._next_step(group, replica) is not None:
+            self._reconciling.add(group)
+            self._nursery.start_soon(self._reconcile, group, replica)
+        elif not replica.on_disk and group not in self._machine.by_group:
+            del self._replicas[group]
+
+    async def _reconcile(self, group: int, replica: ReplicaState) -> None:
+        """Run steps until the replica matches its assignment."""
+        while (step := self._next_step(group, replica)) is not None:
+            try:
+                await self._run_step(step, group, replica, self._machine.by_group.get(group))
+            except ApiError as error:
+                self._log.debug(f"JetStream: group {group}: {step.name} failed, retrying: {error}")
+                await trio.sleep(RETRY_S)
+            self._signals.notify(group)
+        self._reconciling.discard(group)
+        self._signals.notify(group)
+        self._schedule(group)
+
+    async def _run_step(
+        self, step: Step, group: int, replica: ReplicaState, assignment: StreamAssignment | None
+    ) -> None:
+        if step is Step.LEAVE:
+            replica.is_serving = False
+            account, stream = self._registry.by_group.get(group, (None, None))
+            consumers = list(stream.consumers.values()) if stream else []
+            self._lifecycle.stop_serving(group, deleted=assignment is None)
+            if assignment is not None and len(assignment.hosts) > 1 and account and stream:
+                await self._on_leadership_change(account, stream, consumers, False)
+            return
+        if step is Step.REMOVE or assignment is None:
+            reason = await self._quarantine_reason(group, assignment)
+            # A meta entry that is not applied yet may have reassigned the stream to this node.
+            await self._catch_up()
+            if self._next_step(group, replica) is not Step.REMOVE:
+                return
+            if reason:
+                await self._store.operate(Quarantine(group, reason))
+            await self._store.remove(group)
+            replica.on_disk = replica.is_open = False
+            self._leaders.forget(group)
+            return
+        match step:
+            case Step.OPEN:
+                await self._open(replica, assignment)
+            case Step.CONFIGURE:
+                await self._store.execute(group, {"update": engine_config(assignment.config)})
+                replica.version = assignment.version
+                self._lifecycle.reconfigure(group)
+            case Step.SERVE:
+                account, stream = self._registry.by_group[group]
+                replica.lost_leadership = False
+                await self._lifecycle.serve(account, stream)
+                replica.is_serving = True
+                if len(assignment.hosts) > 1:
+                    await self._on_leadership_change(account, stream, list(stream.consumers.values()), True)
+            case Step.MOVE:
+                self._store.change_members(group, assignment.order, assignment.peers)
+                replica.requested_move = assignment.order
+            case Step.SETTLE:
+                await self._on_move_complete(assignment)
+            case _:
+                assert_never(step)
+
+    async def _quarantine_reason(self, group: int, assignment: StreamAssignment | None) -> str:
+        """Return why a replica due for removal may hold the only copy of some messages, or an empty string."""
+        if assignment is None:
+            return "" if self._machine.was_deleted(group) else "the meta group has no record of this stream"
+        try:
+            view = await self._store.raft_status(group)
+        except ApiError:
+            return ""  # this node has no replica
+        with suppress(ApiError):
+            if not view.get("is_wanted") or epoch(await self._leader_term(group)) == epoch(view["last_term"]):
+                return ""
+        return "the stream may have resumed without this replica after a lost quorum"
+
+    async def _open_later(self, group: int, replica: ReplicaState) -> None:
+        await trio.sleep(REOPEN_S)
+        replica.open_error = ""
+        self._schedule(group)
+
+    async def _open(self, replica: ReplicaState, assignment: StreamAssignment) -> None:
+        name, replica.on_disk = assignment.config["name"], True
+        if assignment.group not in self._registry.by_group:
+            replica.open_error = f"account {assignment.account!r} no longer exists"
+            self._log.warn(f"JetStream: cannot open stream {name!r}: account {assignment.account!r} no longer exists")
+            return
+        try:
+            await self._store.open(assignment)
+        except ApiError as error:
+            replica.open_error = str(error)
+            self._log.error(f"JetStream: cannot open stream {name!r} of account {assignment.account!r}: {error}")
+            if error.code == HTTPStatus.SERVICE_UNAVAILABLE and self._nursery is not None:
+                self._nursery.start_soon(self._open_later, assignment.group, replica)
+            return
+        replica.is_open, replica.version = True, assignment.version

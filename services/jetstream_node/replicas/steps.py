@@ -1,0 +1,86 @@
+"""Chooses the next reconciliation step for a stream from its assignment and the local replica state.
+
+The choice depends only on current state, so it converges even if events are lost or duplicated.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from services.jetstream_node.meta.state_machine import StreamAssignment
+
+
+class Step(Enum):
+    """A reconciliation step."""
+
+    LEAVE = auto()
+    """Stop accepting messages and API requests."""
+    REMOVE = auto()
+    """Delete the local replica."""
+    OPEN = auto()
+    """Open or create the local replica."""
+    CONFIGURE = auto()
+    """Apply the assigned configuration."""
+    MOVE = auto()
+    """Start a Raft membership change."""
+    SETTLE = auto()
+    """Record the completed move in the meta state."""
+    SERVE = auto()
+    """Start accepting messages and API requests."""
+
+
+class ReplicaState:
+    """Reconciliation state of one stream on this node."""
+
+    __slots__ = (
+        "completed_move",
+        "is_leader",
+        "is_open",
+        "is_serving",
+        "lost_leadership",
+        "on_disk",
+        "open_error",
+        "requested_move",
+        "version",
+    )
+
+    def __init__(self) -> None:
+        self.on_disk = False
+        """Whether the stream may have files on disk."""
+        self.is_open = False
+        self.open_error = ""
+        """The error from the last failed attempt to open the stream."""
+        self.is_leader = False
+        self.lost_leadership = False
+        """Leadership was lost after serving began, so cached state and subscriptions may be stale."""
+        self.is_serving = False
+        self.version = 0
+        """Meta log index of the applied configuration."""
+        self.requested_move = 0
+        """Meta log index of the last move submitted to the group."""
+        self.completed_move = 0
+        """Meta log index of the last move that the group completed."""
+
+
+def next_step(
+    assignment: StreamAssignment | None, replica: ReplicaState, *, local_id: int, is_suspended: bool = False
+) -> Step | None:
+    """Return the next step, or None if there is nothing to do."""
+    is_assigned = assignment is not None and local_id in assignment.hosts
+    if replica.is_serving and (is_suspended or replica.lost_leadership or not (is_assigned and replica.is_leader)):
+        return Step.LEAVE
+    if is_suspended:
+        return None
+    if assignment is None or not is_assigned:
+        return Step.REMOVE if replica.on_disk else None
+    if not replica.is_open:
+        return None if replica.open_error else Step.OPEN
+    if not replica.is_leader:
+        return None
+    if replica.version < assignment.version:
+        return Step.CONFIGURE
+    if not replica.is_serving and not assignment.filling:
+        return Step.SERVE
+    if assignment.order and replica.completed_move >= assignment.order:
+        return Step.SETTLE
+    return Step.MOVE if assignment.order > replica.requested_move else None

@@ -1,0 +1,132 @@
+"""Opens the store and starts the role's engine, which has no clients, and its stream worker."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Struct
+
+from services.jetstream_node.meta.meta_identity import new_meta_id
+from services.jetstream_node.storage.directory import (
+    check_foreign_streams,
+    lock_store,
+    lock_temporary_store,
+    usable_bytes,
+)
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from services.jetstream_node.storage.key_files import read_keys
+from services.jetstream_node.storage.meta_store import read_meta_state
+from services.jetstream_node.storage.node_file import NodeFile
+from services.shared.accounts.registry import SYSTEM_ACCOUNT, AccountNumbers, account_names, system_account
+from services.shared.cluster.advertised import configured_cluster
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.limits import engine_limits
+from services.shared.engine.operations import SetMetaId
+from services.shared.engine.streams import BacklogLimits, StreamWorker
+from services.shared.files.atomic_write import CorruptFileError
+from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import ClusterSubjects
+
+DEFAULT_LIMIT_FRACTION: Final = 0.75
+"""Fraction of memory and disk that streams may use if no limit is configured."""
+
+
+class NodeResources(Struct, frozen=True, kw_only=True):
+    """Resources that are acquired before the event loop starts.
+
+    `lock_fd` keeps other servers out of the store `directory`. `memory_bytes` and `file_bytes` are the default limits.
+    """
+
+    log: Logger
+    engine: ForwardingEngine
+    worker: StreamWorker
+    numbers: AccountNumbers
+    directory: str
+    node_file: NodeFile
+    keys: FileKeys
+    memory_bytes: int
+    file_bytes: int
+    lock_fd: int
+
+
+def open_resources(
+    options: Options,
+    log: Logger,
+    *,
+    name: str,
+    seed: int,
+    random_bytes: Callable[[int], bytes],
+    host_memory_bytes: int,
+    temp_dir: str,
+) -> NodeResources:
+    """Lock the store, then start the engine and the stream worker.
+
+    Raise OSError or ValueError, or a more specific error if the store is corrupt, is in use or cannot be decrypted.
+    """
+    settings = options.jetstream
+    assert settings is not None, "this role requires JetStream to be enabled"
+    if options.store_dir:
+        directory, lock_fd = lock_store(options.store_dir, name=options.server_name)
+    else:
+        log.warn("Temporary storage directory used, data could be lost on system reboot")
+        directory, lock_fd = lock_temporary_store(os.path.join(temp_dir, "nats"), name=options.server_name)
+    check_foreign_streams(directory, is_configured=bool(options.store_dir), report=log.error)
+    disk_bytes = usable_bytes(directory)
+    numbers = AccountNumbers()
+    # "routes" makes the engine advertise its subscriptions. Its only peer is the router.
+    limits = engine_limits(options, memory_bytes=host_memory_bytes) | {
+        "routes": True,
+        "gateways": False,
+        "siblings": False,
+    }
+    engine = ForwardingEngine(limits, seed=seed, io_threads=0)
+    register_accounts(engine, options, numbers)
+    system, clustered = system_account(options), configured_cluster(options) is not None
+    keys = read_keys(directory, settings, clustered=clustered, warn=log.error, random_bytes=random_bytes)
+    with suppress(CorruptFileError, DecryptionError):  # handled in `MetaStore.load`
+        read_meta_state(directory, keys)
+    node_file = NodeFile(directory, name=name, clustered=clustered, keys=keys, warn=log.error)
+    if not clustered:
+        node_file.make_standalone(new_meta_id(random_bytes))
+    worker = StreamWorker(
+        engine,
+        directory=directory,
+        sync_interval_ns=settings.sync_interval_ns,
+        node=node_file.node_id,
+        system_account=numbers.number(system or SYSTEM_ACCOUNT),
+        raft_prefix=cluster_subjects(options).raft_prefix,
+        backlog_limits=BacklogLimits(
+            bytes_max=settings.max_buffered_bytes or None, messages_max=settings.max_buffered_messages or None
+        ),
+        keys=[(key.id, key.cipher, key.secret) for key in keys.keys],
+    )
+    worker.operate(SetMetaId(node_file.meta_id))
+    return NodeResources(
+        log=log,
+        engine=engine,
+        worker=worker,
+        numbers=numbers,
+        directory=directory,
+        node_file=node_file,
+        keys=keys,
+        memory_bytes=int(host_memory_bytes * DEFAULT_LIMIT_FRACTION),
+        file_bytes=int(disk_bytes * DEFAULT_LIMIT_FRACTION),
+        lock_fd=lock_fd,
+    )
+
+
+def register_accounts(engine: ForwardingEngine, options: Options, numbers: AccountNumbers) -> None:
+    """Register the account names used on the role link with the engine."""
+    system = system_account(options)
+    for name in account_names(options):
+        engine.register_account(numbers.number(name), name, system=name == system, slot=0)
+
+
+def cluster_subjects(options: Options) -> ClusterSubjects:
+    """Return the internal subjects of this node's JetStream cluster."""
+    cluster = configured_cluster(options)
+    return ClusterSubjects(cluster=cluster.name if cluster is not None else "", domain=options.js_domain.name)

@@ -1,0 +1,42 @@
+"""JetStream API errors, with the codes and descriptions of nats-server."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from services.shared.wire.jetstream_errors import ErrorCode
+
+_DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
+
+
+class ApiError(Exception):
+    """A JetStream API error. `description` overrides the default text of `err_code`."""
+
+    is_error = True
+    """Whether the error counts in the account's API statistics. A message deletion that fails in the store does not."""
+
+    def __init__(self, err_code: int, description: str = "", *, code: int = 0) -> None:
+        default_code, default_text = _DEFAULTS.get(err_code, (500, ""))
+        self.code = code or default_code
+        self.err_code = int(err_code)
+        self.description = description or default_text
+        super().__init__(self.description)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the `error` object of a response."""
+        return {"code": self.code, "err_code": self.err_code, "description": self.description}
+
+
+def invalid_json(text: str) -> ApiError:
+    """Build the error for a request body that cannot be decoded."""
+    return ApiError(ErrorCode.INVALID_JSON, f"invalid JSON: {text}")
+
+
+def invalid_stream(text: str) -> ApiError:
+    """Build the error for an invalid stream configuration."""
+    return ApiError(ErrorCode.STREAM_CONFIG_INVALID, text)
+
+
+def unsupported(feature: str) -> ApiError:
+    """Build the error for a nats-server feature that is not implemented."""
+    return ApiError(ErrorCode.STREAM_CONFIG_INVALID, f"{feature} is not supported yet")

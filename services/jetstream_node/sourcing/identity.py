@@ -1,0 +1,50 @@
+"""Stream identities, which distinguish a recreated stream from its predecessor of the same name.
+
+A source sends the identity it expects. On a mismatch the origin returns an error with the current identity, and the
+source restarts from the beginning.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams.registry import Stream
+from services.jetstream_node.streams.subjects import short_hash
+from services.shared.wire.jetstream_errors import ErrorCode
+
+UNKNOWN: Final = "unknown"
+"""Placeholder that matches no stream."""
+_HEADER: Final = "Nats-Stream-Identity"
+_HEADER_REGEX: Final = re.compile(rb"(?im)^nats-stream-identity: *([^\r\n]*?) *\r?$")
+
+
+def compute_identity(stream: Stream) -> str:
+    """Derive a stream's identity from its creation time."""
+    return short_hash(stream.created)
+
+
+def check_identity(stream: Stream, config: Config, headers: bytes) -> None:
+    """Raise ApiError if the requesting mirror or source expects a different stream identity."""
+    expected = _HEADER_REGEX.search(headers) if config["direct"] or config["sourcing"] else None
+    if expected is not None and expected[1] and expected[1].decode(errors="replace") != compute_identity(stream):
+        raise ApiError(
+            ErrorCode.STREAM_IDENTITY_MISMATCH, f"consumer's stream identity does not match: {compute_identity(stream)}"
+        )
+
+
+def build_identity_header(expected: str) -> bytes:
+    """Build the headers of a create request for a sourcing consumer."""
+    return f"NATS/1.0\r\n{_HEADER}: {expected or UNKNOWN}\r\n\r\n".encode()
+
+
+def build_identity_response_header(stream: Stream) -> bytes:
+    """Build the headers of the response to a mirror or source."""
+    return build_identity_header(compute_identity(stream))
+
+
+def parse_identity_error(error: ApiError) -> str:
+    """Return the origin's identity from a mismatch error, or an empty string for any other error."""
+    return error.description.rpartition(" ")[2] if error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH else ""

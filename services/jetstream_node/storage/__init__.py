@@ -1,0 +1,1 @@
+"""The store directory, its encryption keys and the stream worker."""

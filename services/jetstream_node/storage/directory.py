@@ -1,0 +1,86 @@
+"""Locking, format checks and disk usage of the store directory."""
+
+from __future__ import annotations
+
+import glob
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+from services.shared.files.atomic_write import QUARANTINE
+from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
+
+DIRECTORY: Final = "jetstream"
+STREAMS: Final = "streams"
+LOCK_TIMEOUT_S: Final = 5.0
+"""Time to wait for a server that is shutting down to release the lock."""
+TEMPORARY_LOCK_TIMEOUT_S: Final = 0.5
+_STAT_BLOCK_BYTES: Final = 512
+
+
+class LockedDirectory(NamedTuple):
+    """A directory that no other server can use while the descriptor `lock` is open."""
+
+    path: str
+    lock: int
+
+
+def lock_store(store_dir: str, *, name: str) -> LockedDirectory:
+    """Lock the configured store. Fail if another server is using it.
+
+    An existing `jetstream-<name>` directory takes precedence. Release faf2cff creates one for a second server on the
+    same `store_dir`.
+    """
+    default = os.path.join(store_dir, DIRECTORY)
+    named = f"{default}-{quote(name, safe='')}"
+    path = named if name and os.path.isdir(named) else default
+    return LockedDirectory(path, lock_directory(path, holder=name, timeout_s=LOCK_TIMEOUT_S))
+
+
+def lock_temporary_store(store_dir: str, *, name: str) -> LockedDirectory:
+    """Lock the first unused directory, for a server without a `store_dir`."""
+    default = path = os.path.join(store_dir, DIRECTORY)
+    number = 1
+    while True:
+        try:
+            return LockedDirectory(path, lock_directory(path, holder=name, timeout_s=TEMPORARY_LOCK_TIMEOUT_S))
+        except DirectoryLockedError:
+            number += 1
+            path = f"{default}-{number}"
+
+
+def check_foreign_streams(directory: str, *, is_configured: bool, report: Callable[[str], None]) -> None:
+    """Report streams in nats-server's format. Raise ValueError if a configured store contains only such streams."""
+    foreign = glob.glob(f"*/{STREAMS}/*/meta.inf", root_dir=directory)
+    if not foreign:
+        return
+    text = (
+        f"{directory} holds {len(foreign)} stream(s) in nats-server's format, which natsfleet cannot read. "
+        "Run `nats account backup` against nats-server, start natsfleet on an empty store_dir, "
+        "and run `nats account restore`"
+    )
+    if is_configured and not glob.glob(f"{STREAMS}/*/state.*", root_dir=directory):
+        raise ValueError(text)
+    report(text)
+
+
+def usable_bytes(directory: str) -> int:
+    """Return the free space plus the store's current size, so that the result is stable across restarts."""
+    used = 0
+    for parent, subdirs, names in os.walk(directory):
+        subdirs[:] = [name for name in subdirs if name != QUARANTINE]
+        for name in names:
+            with suppress(FileNotFoundError):
+                used += os.stat(os.path.join(parent, name)).st_blocks * _STAT_BLOCK_BYTES
+    return shutil.disk_usage(directory).free + used
+
+
+def list_quarantined(directory: str) -> list[str]:
+    """Return the quarantined paths. A `.txt` file next to each one gives the reason."""
+    paths = (
+        path for parent in (QUARANTINE, f"log/{QUARANTINE}") for path in glob.glob(f"{parent}/*", root_dir=directory)
+    )
+    return sorted(os.path.join(directory, path) for path in paths if not path.endswith(".txt"))

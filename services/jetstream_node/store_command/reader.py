@@ -1,0 +1,135 @@
+"""Read-only access to the store of a stopped node, for `natsfleet store`."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
+
+from msgspec import Struct
+
+from services.jetstream_node.backup.consumers import JsonObject
+from services.jetstream_node.meta.state_machine import LEGACY_NODE_ID, MetaStateMachine
+from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
+from services.jetstream_node.storage.encryption import FileKeys, open_keys
+from services.jetstream_node.storage.key_files import FILES as KEY_FILES
+from services.jetstream_node.storage.meta_store import read_meta_state
+from services.jetstream_node.storage.node_file import FILE as NODE_FILE
+from services.jetstream_node.storage.node_file import parse_node_file
+from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.engine.offline import OfflineStore
+from services.shared.files.atomic_write import CorruptFileError, read_checksummed
+from services.shared.files.directory_lock import LOCK_FILE, DirectoryLockedError
+
+CHUNK_BYTES: Final = 1 << 20
+
+
+class StoredReplica(Struct, frozen=True, kw_only=True):
+    """A stream's directory. `account` and `name` are empty if its group is not in the meta state."""
+
+    path: str
+    group: int
+    account: str
+    name: str
+    is_quarantined: bool
+
+
+class Chunk(Struct, frozen=True):
+    """Messages in archive encoding, and the next sequence to read (0 at the end)."""
+
+    next_seq: int
+    data: bytes
+
+
+class StoreReader:
+    """Reads one replica at a time. Methods raise OSError."""
+
+    def __init__(self, directory: str, settings: JetStreamOptions) -> None:
+        self._directory = directory
+        self._findings: list[str] = []
+        stored = [self._read(name) for name in KEY_FILES]
+        keys = open_keys(next(filter(None, stored)), settings, random_bytes=bytes)[0] if any(stored) else FileKeys()
+        self._node = parse_node_file(text).number if (text := self._read(NODE_FILE)) else LEGACY_NODE_ID
+        self._store = OfflineStore(directory, self._node, [(key.id, key.cipher, key.secret) for key in keys.keys])
+        try:
+            self._machine = read_meta_state(directory, keys)
+        except CorruptFileError as error:
+            self._machine = MetaStateMachine()
+            self._findings.append(str(error))
+        for index, data in self._store.meta_entries(self._machine.applied):
+            self._machine.apply(index, json.loads(data))
+
+    def _read(self, name: str) -> str | None:
+        try:
+            return read_checksummed(os.path.join(self._directory, name))
+        except CorruptFileError as error:
+            self._findings.append(str(error))
+            return None
+
+    def take_findings(self) -> list[str]:
+        """Return the corruption found since the last call."""
+        findings, self._findings = self._findings, []
+        return findings + self._store.take_findings()
+
+    def replicas(self) -> Iterator[StoredReplica]:
+        """Yield the replicas that are on disk or assigned to this node, then the quarantined ones."""
+        streams_dir, assignments = os.path.join(self._directory, STREAMS), self._machine.by_group
+        groups = {
+            assignment.group
+            for assignment in assignments.values()
+            if self._node in assignment.peers and assignment.config["storage"] == "file"
+        }
+        with suppress(FileNotFoundError):
+            groups.update(int(name) for name in os.listdir(streams_dir) if name.isdecimal())
+        quarantine_paths = [path for path in list_quarantined(self._directory) if os.path.isdir(path)]
+        for path in (*(os.path.join(streams_dir, str(group)) for group in sorted(groups)), *quarantine_paths):
+            if (number := os.path.basename(path).partition("-")[0]).isdecimal():
+                assignment = assignments.get(int(number))
+                account, name = (assignment.account, assignment.config["name"]) if assignment else ("", "")
+                yield StoredReplica(
+                    path=path, group=int(number), account=account, name=name, is_quarantined=path in quarantine_paths
+                )
+
+    def open(self, replica: StoredReplica) -> None:
+        """Open a replica and apply all its WAL entries, including a tail that may be unacknowledged."""
+        self._store.open_stream(replica.path, None if replica.is_quarantined else replica.group)
+
+    def query(self, kind: str) -> JsonObject:
+        """Run a query such as `info` or `states` on the open replica."""
+        response: JsonObject = json.loads(self._store.query(json.dumps({kind: {}})))
+        return response
+
+    def read_chunks(self) -> Iterator[Chunk]:
+        """Yield all messages of the open replica, verifying checksums.
+
+        Corrupt messages are skipped and recorded as findings.
+        """
+        chunk = Chunk(1, b"")
+        while chunk.next_seq:
+            yield (chunk := Chunk(*self._store.archive(chunk.next_seq, CHUNK_BYTES)))
+        if lost := self.query("info")["state"].get("lost"):
+            self._findings.append(f"{len(lost['msgs'])} message(s) are damaged, from sequence {min(lost['msgs'])}")
+
+
+@contextmanager
+def open_store(store_dir: str, settings: JetStreamOptions) -> Iterator[StoreReader]:
+    """Open a `store_dir` or its `jetstream` subdirectory.
+
+    Fail if it is not a store, is in use or cannot be decrypted.
+    """
+    nested = os.path.join(store_dir, DIRECTORY)
+    directory = nested if os.path.isdir(nested) else store_dir
+    check_foreign_streams(directory, is_configured=True, report=lambda text: None)
+    if not {NODE_FILE, STREAMS} & set(os.listdir(directory)):
+        raise ValueError(f"{store_dir} is not a JetStream store")
+    with ExitStack() as stack:
+        with suppress(FileNotFoundError):
+            lock = stack.enter_context(open(os.path.join(directory, LOCK_FILE), encoding="utf-8", errors="replace"))
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise DirectoryLockedError(directory, lock.read()) from None
+        yield StoreReader(directory, settings)

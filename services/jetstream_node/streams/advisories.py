@@ -1,0 +1,192 @@
+"""Subjects and payloads of JetStream advisories. The sender adds the ID and the timestamp."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec import Struct
+
+from services.jetstream_node.streams.subjects import short_hash
+from services.shared.wire.json_text import encode_json
+
+_PREFIX: Final = "$JS.EVENT.ADVISORY"
+_METRIC: Final = "$JS.EVENT.METRIC"
+_TYPE: Final = "io.nats.jetstream"
+
+
+class Advisory(Struct, frozen=True, kw_only=True):
+    """An unsent advisory. If `account` is set, a copy naming that account also goes to the system account."""
+
+    subject: str
+    kind: str
+    payload: Mapping[str, Any]
+    family: str = "advisory"
+    account: str = ""
+
+    def encode(self, *, advisory_id: str, timestamp: str, domain: str, in_system: bool = False) -> bytes:
+        """Encode the advisory as JSON."""
+        head = {"type": f"{_TYPE}.{self.family}.v1.{self.kind}", "id": advisory_id, "timestamp": timestamp}
+        head |= {"account": self.account} if in_system else {}
+        return encode_json(head | dict(self.payload) | ({"domain": domain} if domain else {}))
+
+
+def stream_action(stream: str, action: str) -> Advisory:
+    """Build the advisory for a stream `create`, `modify` or `delete` action."""
+    event = {"create": "CREATED", "modify": "UPDATED", "delete": "DELETED"}[action]
+    return Advisory(
+        subject=f"{_PREFIX}.STREAM.{event}.{stream}",
+        kind="stream_action",
+        payload={"stream": stream, "action": action},
+    )
+
+
+def leader_changed(account: str, stream: str, cluster: Mapping[str, Any], *, consumer: str = "") -> Advisory:
+    """Build a `LEADER_ELECTED` advisory for a stream or consumer, or `QUORUM_LOST` if `cluster` has no leader."""
+    elected = {"leader": cluster["leader"]} if "leader" in cluster else {}
+    event, kind = ("LEADER_ELECTED", "leader_elected") if elected else ("QUORUM_LOST", "quorum_lost")
+    asset, name = ("consumer", f"{stream}.{consumer}") if consumer else ("stream", stream)
+    details = {"stream": stream, **({"consumer": consumer} if consumer else {}), **elected}
+    return Advisory(
+        subject=f"{_PREFIX}.{asset.upper()}.{event}.{name}",
+        kind=f"{asset}_{kind}",
+        account=account,
+        payload=details | {"replicas": _list_peers(cluster)},
+    )
+
+
+def domain_leader_elected(cluster: Mapping[str, Any]) -> Advisory:
+    """Build the advisory for a new meta leader. `cluster` is the `meta_cluster` object of `/jsz`."""
+    return Advisory(
+        subject=f"{_PREFIX}.DOMAIN.LEADER_ELECTED",
+        kind="domain_leader_elected",
+        payload={"leader": cluster["peer"], "replicas": _list_peers(cluster), "cluster": cluster["name"]},
+    )
+
+
+def stream_recovered(account: str, stream: str, *, server: str, last: int) -> Advisory:
+    """A stream resumes from the copy on `server` after a lost quorum. Entries after Raft index `last` may be lost."""
+    return Advisory(
+        subject=f"{_PREFIX}.STREAM.RECOVERED.{stream}",
+        kind="stream_recovered",
+        account=account,
+        payload={"stream": stream, "server": server, "last_index": last},
+    )
+
+
+def meta_recovered(*, server: str, last: int) -> Advisory:
+    """The meta group resumes from the replica on `server` after a lost quorum."""
+    return Advisory(
+        subject=f"{_PREFIX}.DOMAIN.RECOVERED", kind="domain_recovered", payload={"server": server, "last_index": last}
+    )
+
+
+def meta_rescue(payload: Mapping[str, str | int]) -> Advisory:
+    """A server has accepted `META.RESCUE`."""
+    return Advisory(subject=f"{_PREFIX}.SERVER.META_RESCUE", kind="meta_rescue", payload=payload)
+
+
+def _list_peers(cluster: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    """Return the leader and its followers, sorted by name."""
+    peers = list(cluster["replicas"])
+    if name := cluster.get("leader"):
+        peers.append({"name": name, "current": True, "active": 0, "peer": short_hash(name)})
+    return sorted(peers, key=lambda member: str(member["name"]))
+
+
+def backup_event(event: str, account: str, stream: str, **payload: Any) -> Advisory:
+    """Build the advisory for the start (`_CREATE`) or end (`_COMPLETE`) of a `SNAPSHOT` or `RESTORE`."""
+    return Advisory(
+        subject=f"{_PREFIX}.STREAM.{event}.{stream}",
+        kind=event.lower(),
+        payload={"stream": stream, "client": {"acc": account}, **payload},
+    )
+
+
+def consumer_action(stream: str, consumer: str, action: str) -> Advisory:
+    """Build the advisory for a consumer `create` or `delete` action."""
+    event = {"create": "CREATED", "delete": "DELETED"}[action]
+    return Advisory(
+        subject=f"{_PREFIX}.CONSUMER.{event}.{stream}.{consumer}",
+        kind="consumer_action",
+        payload={"stream": stream, "consumer": consumer, "action": action},
+    )
+
+
+def consumer_pause(stream: str, consumer: str, response: Mapping[str, Any]) -> Advisory:
+    """Build the advisory for a paused or resumed consumer."""
+    return Advisory(
+        subject=f"{_PREFIX}.CONSUMER.PAUSE.{stream}.{consumer}",
+        kind="consumer_pause",
+        payload={
+            "stream": stream,
+            "consumer": consumer,
+            "paused": response["paused"],
+            "pause_until": response["pause_until"],
+        },
+    )
+
+
+def audit(*, server: str, account: str, subject: str, request: bytes, response: bytes) -> Advisory:
+    """Build the audit advisory for an API request and its response."""
+    request_field = {"request": request.decode(errors="replace")} if request else {}
+    return Advisory(
+        subject=f"{_PREFIX}.API",
+        kind="api_audit",
+        payload={
+            "server": server,
+            "client": {"acc": account},
+            "subject": subject,
+            **request_field,
+            "response": response.decode(errors="replace"),
+        },
+    )
+
+
+_MESSAGE_EVENTS: Final = {
+    "nak": ("MSG_NAKED", "nak", ("consumer_seq", "stream_seq", "deliveries")),
+    "terminated": ("MSG_TERMINATED", "terminated", ("consumer_seq", "stream_seq", "deliveries", "reason")),
+    "max_deliver": ("MAX_DELIVERIES", "max_deliver", ("stream_seq", "deliveries")),
+}
+_PIN_EVENTS: Final = {
+    "pinned": ("PINNED", "consumer_group_pinned", ("group", "pinned_id")),
+    "unpinned": ("UNPINNED", "consumer_group_unpinned", ("group", "reason")),
+}
+
+
+def from_stream_event(account: str, stream: str, notification: Mapping[str, Any]) -> Advisory | None:
+    """Return the advisory for a stream worker notification, or None if it has none."""
+    event_type, consumer = notification["what"], notification.get("consumer", "")
+    if event_type == "batch_abandoned":
+        return Advisory(
+            subject=f"{_PREFIX}.STREAM.BATCH_ABANDONED.{stream}",
+            kind="stream_batch_abandoned",
+            payload={
+                "account": account,
+                "stream": stream,
+                "batch": notification["batch"],
+                "reason": notification["reason"],
+            },
+        )
+    origin = {"stream": stream, "consumer": consumer}
+    if event_type == "acknowledged":
+        keys = ("consumer_seq", "stream_seq", "ack_time", "deliveries")
+        return Advisory(
+            subject=f"{_METRIC}.CONSUMER.ACK.{stream}.{consumer}",
+            kind="consumer_ack",
+            family="metric",
+            payload=origin | {name: notification[name] for name in keys},
+        )
+    if event_type == "resumed":
+        return consumer_pause(stream, consumer, {**notification, "paused": False})
+    if event_type in _PIN_EVENTS:
+        origin = {"account": account, **origin}
+    template = _MESSAGE_EVENTS.get(event_type) or _PIN_EVENTS.get(event_type)
+    if template is None:
+        return None
+    event, kind, names = template
+    return Advisory(
+        subject=f"{_PREFIX}.CONSUMER.{event}.{stream}.{consumer}",
+        kind=kind,
+        payload=origin | {name: notification[name] for name in names if name in notification},
+    )

@@ -1,0 +1,150 @@
+"""In-memory registry of accounts, streams and consumers, used to validate API requests.
+
+Streams come from the meta state and are the same on every node. Consumers are registered only on the stream's leader.
+Messages belong to the stream worker.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from services.jetstream_node.schema.config import Config
+from services.jetstream_node.streams.config import build_stream_config
+from services.jetstream_node.streams.subject_index import SubjectIndex
+from services.shared.config.options.accounts import AccountJetStream
+
+
+class Consumer:
+    """A registered consumer. `watch` is the ID of the interest watch on its deliver subject, or 0."""
+
+    __slots__ = ("config", "created", "name", "watch")
+
+    def __init__(self, name: str, config: Config, created: str, watch: int = 0) -> None:
+        self.name = name
+        self.config = config
+        self.created = created
+        self.watch = watch
+
+
+class Stream:
+    """A stream's assignment, its full configuration and, on its leader, its consumers.
+
+    `pending_consumers` are still being created. They count toward limits and conflict checks.
+    """
+
+    __slots__ = ("assignment", "config", "consumers", "pending_consumers")
+
+    def __init__(self, assignment: StreamAssignment) -> None:
+        self.consumers: dict[str, Consumer] = {}
+        self.pending_consumers: dict[str, Config] = {}
+        self.update(assignment)
+
+    def update(self, assignment: StreamAssignment) -> None:
+        """Replace the assignment and the configuration derived from it."""
+        self.assignment = assignment
+        self.config: Config = build_stream_config(assignment.config)
+
+    @property
+    def name(self) -> str:
+        """The stream name, which is immutable."""
+        name: str = self.config["name"]
+        return name
+
+    def other_consumer_configs(self, name: str) -> Iterable[Config]:
+        """Yield the configuration of every consumer except `name`, including pending ones."""
+        yield from (consumer.config for consumer in self.consumers.values() if consumer.name != name)
+        yield from (config for other, config in self.pending_consumers.items() if other not in (name, *self.consumers))
+
+    @property
+    def group(self) -> int:
+        """The Raft group ID, which is immutable."""
+        return self.assignment.group
+
+    @property
+    def created(self) -> str:
+        """The creation time in RFC 3339 format."""
+        return self.assignment.created
+
+
+class Account:
+    """An account and its streams. `limits` is None if JetStream is disabled for the account."""
+
+    __slots__ = ("errors", "is_system", "limits", "name", "number", "requests", "streams", "subjects")
+
+    def __init__(self, name: str, number: int, *, is_system: bool, limits: AccountJetStream | None) -> None:
+        self.name = name
+        self.number = number
+        self.is_system = is_system
+        self.limits = limits
+        self.streams: dict[str, Stream] = {}
+        self.subjects = SubjectIndex()
+        self.requests = 0
+        self.errors = 0
+
+    def overlap_candidates(self, config: Config) -> list[Config]:
+        """Return the configurations of the streams whose subjects may overlap with those in `config`."""
+        return [self.streams[name].config for name in self.subjects.candidates(config["subjects"])]
+
+    def reserved_bytes(self, storage: str) -> int:
+        """Return the sum of `max_bytes` over all replicas of the streams with this storage type."""
+        configs = [stream.config for stream in self.streams.values() if stream.config["storage"] == storage]
+        return sum(max(config["max_bytes"], 0) * config["num_replicas"] for config in configs)
+
+
+class Registry:
+    """Accounts by ID and streams by Raft group, kept in sync with `MetaStateMachine`."""
+
+    __slots__ = ("accounts", "by_group")
+
+    def __init__(self, accounts: dict[int, Account]) -> None:
+        self.accounts = accounts
+        self.by_group: dict[int, tuple[Account, Stream]] = {}
+
+    def add_missing(self, assignments: Iterable[StreamAssignment]) -> None:
+        """Register streams that were skipped earlier because their account was unknown."""
+        for assignment in assignments:
+            if assignment.group not in self.by_group:
+                self.apply(AssignmentChange(None, assignment))
+
+    def apply(self, change: AssignmentChange) -> None:
+        """Apply a stream creation, update or deletion. Streams of unknown accounts are skipped."""
+        assignment = change.after or change.before
+        account = next(
+            (
+                candidate
+                for candidate in self.accounts.values()
+                if assignment is not None and candidate.name == assignment.account
+            ),
+            None,
+        )
+        if account is None or assignment is None:
+            return
+        name = assignment.config["name"]
+        if name in account.streams:
+            account.subjects.remove(name, account.streams[name].config["subjects"])
+        if change.after is None:
+            account.streams.pop(name, None)
+            self.by_group.pop(assignment.group, None)
+        elif assignment.group in self.by_group:
+            self.by_group[assignment.group][1].update(assignment)
+        else:
+            stream = account.streams[name] = Stream(assignment)
+            self.by_group[assignment.group] = account, stream
+        if name in account.streams:
+            account.subjects.add(name, account.streams[name].config["subjects"])
+
+
+def render_limits(limits: AccountJetStream) -> dict[str, Any]:
+    """Return account limits in API response format."""
+    return {
+        "max_memory": limits.max_memory_bytes,
+        "max_storage": limits.max_file_bytes,
+        "max_streams": limits.max_streams,
+        "max_consumers": limits.max_consumers,
+        "max_ack_pending": limits.max_ack_pending,
+        "memory_max_stream_bytes": limits.memory_max_stream_bytes,
+        "storage_max_stream_bytes": limits.file_max_stream_bytes,
+        "max_bytes_required": limits.max_bytes_required,
+    }

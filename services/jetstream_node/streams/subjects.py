@@ -1,0 +1,64 @@
+"""The subjects that streams and consumers subscribe to."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator
+from typing import Final, TypeAlias
+
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.jetstream_node.streams.staging import is_staged
+from services.shared.engine.streams import ACK, DIRECT_GET, FLOW, GROUP_BITS, PUBLISH, PULL
+
+API_PREFIX: Final = "$JS.API."
+_ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+_HASH_BYTES: Final = 8
+SUBJECT_BYTES_MAX: Final = 16 << 10
+"""Maximum subject length in a configuration. By default, routes accept 64 KiB and clients can publish to 4 KiB."""
+
+Subscription: TypeAlias = tuple[int, str, str, int]
+"""Account, subject, queue group (or empty) and tag."""
+
+
+def short_hash(text: str) -> str:
+    """Return the eight-character hash that abbreviates peer, account and stream names."""
+    digest = hashlib.sha256(text.encode()).digest()[:_HASH_BYTES]
+    return "".join(_ALPHABET[byte % len(_ALPHABET)] for byte in digest)
+
+
+def is_too_long(subject: str) -> bool:
+    """Return whether a subject exceeds `SUBJECT_BYTES_MAX`."""
+    return len(subject.encode(errors="replace")) > SUBJECT_BYTES_MAX
+
+
+def api_prefixes(domain: str) -> tuple[str, ...]:
+    """Return the default API prefix and, if a domain is set, the domain's prefix."""
+    return (API_PREFIX, f"$JS.{domain}.API.") if domain else (API_PREFIX,)
+
+
+def iter_stream_subscriptions(account: Account, stream: Stream, *, domain: str) -> Iterator[Subscription]:
+    """Yield a stream's publish and direct get subscriptions."""
+    if is_staged(stream.config):
+        return
+    tag = stream.group << GROUP_BITS
+    for subject in stream.config["subjects"]:
+        yield account.number, subject, "", tag | PUBLISH
+    if stream.config["allow_direct"]:
+        for prefix in api_prefixes(domain):
+            yield account.number, f"{prefix}DIRECT.GET.{stream.name}", "_sys_", tag | DIRECT_GET
+            yield account.number, f"{prefix}DIRECT.GET.{stream.name}.>", "_sys_", tag | DIRECT_GET
+
+
+def iter_consumer_subscriptions(
+    account: Account, stream: Stream, consumer: Consumer, *, domain: str
+) -> Iterator[Subscription]:
+    """Yield a consumer's pull, ack and flow control subscriptions."""
+    tag = stream.group << GROUP_BITS
+    name = f"{stream.name}.{consumer.name}"
+    for prefix in api_prefixes(domain):
+        yield account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", "", tag | PULL
+    if consumer.config["ack_policy"] in ("all", "explicit"):
+        yield account.number, f"$JS.ACK.{name}.>", "", tag | ACK
+        yield account.number, f"$JS.ACK.{domain or '_'}.{short_hash(account.name)}.{name}.>", "", tag | ACK
+    if consumer.config["flow_control"]:
+        yield account.number, f"$JS.FC.{name}.>", "", tag | FLOW

@@ -1,0 +1,1 @@
+"""Messaging over the role link to the router."""

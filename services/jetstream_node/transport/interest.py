@@ -1,0 +1,52 @@
+"""Watches subject interest through the router, to detect backup receivers and failed peers."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+
+import trio
+
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.shared.engine.streams import CONTROL_PLANE_WATCH
+
+
+class InterestWatches:
+    """The control plane's interest watches. Only literal subscriptions count, not matching wildcards."""
+
+    def __init__(self, store: StreamStore) -> None:
+        self._store = store
+        self._ids = itertools.count(CONTROL_PLANE_WATCH)
+        self._callbacks: dict[int, Callable[[bool], None]] = {}
+
+    def watch(self, account: int, subject: str, on_change: Callable[[bool], None]) -> int:
+        """Call `on_change` with the current interest and on every change.
+
+        Interest is false while the router is disconnected.
+        """
+        watch = next(self._ids)
+        self._callbacks[watch] = on_change
+        self._store.watch(account, subject, "", watch)
+        return watch
+
+    async def wait_for_subscriber(self, account: int, subject: str) -> None:
+        """Wait until the subject has a subscriber."""
+        await self._wait(account, subject, lambda interested: interested)
+
+    async def flush(self, account: int) -> None:
+        """Wait until the router has processed everything sent to it so far."""
+        await self._wait(account, "_", lambda interested: True)
+
+    async def _wait(self, account: int, subject: str, predicate: Callable[[bool], bool]) -> None:
+        done = trio.Event()
+        watch = self.watch(account, subject, lambda interested: done.set() if predicate(interested) else None)
+        try:
+            await done.wait()
+        finally:
+            del self._callbacks[watch]
+            self._store.unwatch(watch)
+
+    def on_interest(self, watch: int, interested: bool) -> None:
+        """Handle an `interest` event from the engine."""
+        if (on_change := self._callbacks.get(watch)) is not None:
+            on_change(interested)

@@ -1,0 +1,62 @@
+"""The role link to the router, which is the JetStream role's only connection."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+
+import msgspec
+import trio
+
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.process.role_plan import Identity, RolePlan
+from services.shared.role_link.dialer import LinkDialer
+from services.shared.role_link.handover import FIRST_LINK_CID, link_handover
+from services.shared.role_link.info import JetStreamInfo, RouterInfo, info_line
+from services.shared.role_link.trio_dialer import dial_router
+from services.shared.telemetry.log import Logger
+
+
+class RouterLink:
+    """Maintains the link. `info` is the router's latest INFO.
+
+    The engine restores subscriptions and watches on reconnect.
+    """
+
+    def __init__(self, plan: RolePlan, engine: ForwardingEngine, log: Logger) -> None:
+        self._engine = engine
+        self._log = log
+        self._dialer = LinkDialer(plan, log)
+        self._cid = 0
+        self._closed = trio.Event()
+        self._local_info = JetStreamInfo(defers_to_hub=False)
+        routes = plan.options.cluster.routes if plan.options.cluster is not None else ()
+        self.info = RouterInfo(expected_nodes=max(len(routes) + 1, 2))
+        self.info_received = trio.Event()
+        """Set when the first INFO arrives from the router."""
+
+    async def run(self, on_connect: Callable[[Identity], None]) -> None:
+        """Connect and reconnect until cancelled."""
+        for cid in itertools.count(FIRST_LINK_CID):
+            link = await dial_router(self._dialer)
+            self._cid, self._closed = cid, trio.Event()
+            self._engine.adopt(
+                link.detach(), link_handover(cid, kind="router"), initial_output=info_line(self._local_info)
+            )
+            on_connect(self._dialer.identity)
+            await self._closed.wait()
+
+    def on_info(self, text: bytes) -> None:
+        """Handle an INFO line from the router."""
+        self.info = msgspec.json.decode(text, type=RouterInfo)
+        self.info_received.set()
+
+    def on_closed(self, reason: str) -> None:
+        """Log the disconnect and trigger a reconnect."""
+        self._log.warn(f"JetStream lost its link to the router ({reason}); reconnecting")
+        self._closed.set()
+
+    def defer_to_hub(self, defers: bool) -> None:
+        """Tell the router whether to forward API requests to the hub."""
+        self._local_info = JetStreamInfo(defers_to_hub=defers)
+        self._engine.send_to_peer(self._cid, info_line(self._local_info))

@@ -1,1 +1,0 @@
-"""What monitoring sees of streams. Pure."""

@@ -1,0 +1,37 @@
+"""Fetch `NODEZ` and `GROUPZ` reports."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from services.monitor.system.client import ServerQueryClient, ServerRef
+from services.shared.system.reports import JetStreamReport, RouterReport
+
+
+async def fetch_router_report(servers: ServerQueryClient, server: ServerRef) -> RouterReport | None:
+    """Return a server's `NODEZ` report, or None if it is a nats-server or does not respond."""
+    response = await servers.query_one("NODEZ", {}, server)
+    return None if response.error else msgspec.json.decode(response.raw_json, type=RouterReport)
+
+
+async def fetch_jetstream_reports(
+    servers: ServerQueryClient, *, account: str = "", stream: str = ""
+) -> list[JetStreamReport]:
+    """Return the reports of all reachable JetStream nodes, local node first, or none if the local node does not
+    respond.
+    """
+
+    async def fetch(server: ServerRef) -> list[JetStreamReport]:
+        response = await servers.query_one("GROUPZ", {"account": account, "stream": stream}, server)
+        return [] if response.error else [msgspec.json.decode(response.raw_json, type=JetStreamReport)]
+
+    local = await fetch(servers.local)
+    peers = [
+        ServerRef(server_id, name)
+        for report in local
+        for name, server_id in report.reachable.items()
+        if name != report.name
+    ]
+    return local + [report for reports in await asyncio.gather(*map(fetch, peers)) for report in reports]

@@ -1,0 +1,65 @@
+"""Explain which rule decides a permission, and which subscribers across the cluster would receive a message."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from msgspec.structs import replace
+from starlette.requests import Request
+
+from services.monitor.system.client import NoSuchServerError, ServerQueryClient
+from services.monitor.web.responses import HttpResponse, render_reply
+from services.shared.wire.json_text import encode_json
+
+PERMISSION_PARAMS: Final = ("user", "subject", "op", "queue")
+DELIVERY_PARAMS: Final = ("account", "subject")
+
+
+class ExplainEndpoints:
+    """HTTP handlers for `/why/permission` and `/why/delivery`."""
+
+    def __init__(self, servers: ServerQueryClient) -> None:
+        self._servers = servers
+
+    async def permission(self, request: Request) -> HttpResponse:
+        """Serve `/why/permission?user=..&subject=..&op=pub|sub`, with an optional `queue` for subscriptions."""
+        return render_reply((await self._servers.query("WHYPERMISSION", _parse_options(request, PERMISSION_PARAMS)))[0])
+
+    async def delivery(self, request: Request) -> HttpResponse:
+        """Serve `/why/delivery?account=..&subject=..`. Each next-hop server is queried for its receivers, listed under
+        `there`.
+        """
+        reply = (await self._servers.query("WHYDELIVERY", _parse_options(request, DELIVERY_PARAMS)))[0]
+        data = reply.data
+        if data:
+            hops = [
+                (receiver, case["subject"])
+                for case in data["cases"]
+                for receiver in case["receivers"]
+                if receiver.get("server_id")
+            ]
+            results = await asyncio.gather(
+                *(self._query_remote_receivers(receiver, subject) for receiver, subject in hops)
+            )
+            for (receiver, _), remote in zip(hops, results, strict=True):
+                receiver |= remote
+            reply = replace(reply, raw_json=encode_json(data))
+        return render_reply(reply)
+
+    async def _query_remote_receivers(self, receiver: dict[str, Any], subject: str) -> dict[str, Any]:
+        options = {"account": receiver["account"], "subject": subject, "arrived": True}
+        try:
+            [reply] = await self._servers.query("WHYDELIVERY", options, server=receiver["server_id"])
+        except NoSuchServerError:
+            return {"unknown": "the server is not reachable from this monitoring port"}
+        data = reply.data
+        if not data:
+            return {"unknown": reply.error}  # the server is down or does not support the request
+        queue = receiver.get("queue")
+        receivers = [entry for case in data["cases"] for entry in case["receivers"]]
+        return {"there": [entry for entry in receivers if entry.get("queue") == queue]}
+
+
+def _parse_options(request: Request, names: tuple[str, ...]) -> dict[str, str]:
+    return {name: request.query_params.get(name, "") for name in names}

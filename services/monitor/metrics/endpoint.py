@@ -1,0 +1,135 @@
+"""The HTTP handler for `/metrics`.
+
+The modules that build the metrics are imported on the first request, to keep startup fast.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from starlette.requests import Request
+
+from services.monitor.system.client import (
+    ALL_SERVERS,
+    NOT_FOUND,
+    UNAVAILABLE,
+    NoSuchServerError,
+    ServerQueryClient,
+    ServerReply,
+)
+from services.monitor.web.endpoints import HTTP_REQUESTS
+from services.monitor.web.responses import HttpResponse, render_error
+
+if TYPE_CHECKING:
+    from services.shared.process.node_usage import RoleUsage
+
+NATIVE_VIEWS: Final = (
+    "varz",
+    "expvarz",
+    "healthz",
+    "accstatz",
+    "routez",
+    "gatewayz",
+    "leafz",
+    "jsz",
+    "nodez",
+    "groupz",
+)
+"""The monitoring responses that the `natsfleet_*` metrics are derived from."""
+EXPORTER_VIEWS: Final = (
+    "varz",
+    "subsz",
+    "connz",
+    "healthz",
+    "accstatz",
+    "routez",
+    "gatewayz",
+    "leafz",
+    "accountz",
+    "jsz",
+)
+OPTIONAL_VIEWS: Final[Mapping[str, Mapping[str, Any]]] = {
+    "healthz": {"status": "unavailable"},
+    "jsz": {},
+    "groupz": {},
+    "nodez": {},
+}
+"""Fallbacks for responses that are unavailable while the JetStream role is down, or that nats-server does not provide."""
+ACCOUNTS_MAX: Final = 256
+"""Maximum number of accounts to fetch details for. Each takes a separate request."""
+
+_PREFIX: Final = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,63}", re.ASCII)
+
+
+class ScrapeError(Exception):
+    """A server failed to return data that the metrics need."""
+
+
+class MetricsEndpoint:
+    """Serves `/metrics`. `requests` holds the monitoring port's request counts; `processes` returns each role's
+    resource usage.
+    """
+
+    def __init__(
+        self, servers: ServerQueryClient, *, requests: Mapping[str, int], processes: Callable[[], Sequence[RoleUsage]]
+    ) -> None:
+        self._servers = servers
+        self._options: Mapping[str, Mapping[str, Any]] = {
+            "varz": {HTTP_REQUESTS: requests},
+            "accstatz": {"include_unused": True},
+            "jsz": {"consumer": True, "config": True, "raft": True},
+        }
+        self._processes = processes
+
+    async def serve(self, request: Request) -> HttpResponse:
+        """Return the metrics of this node, or of the one named by the `server` parameter."""
+        query = request.query_params
+        names, server, prefix = query.get("names", ""), query.get("server", ""), query.get("prefix", "")
+        if names not in ("", "exporter"):
+            return render_error("names must be 'exporter', or omitted for natsfleet's metric names")
+        if server == ALL_SERVERS:
+            return render_error("server must be the name or ID of a single server")
+        if prefix and not _PREFIX.fullmatch(prefix):
+            return render_error("prefix must be up to 64 letters, digits or underscores, and not start with a digit")
+        try:
+            if names:
+                return await self._render_exporter_metrics(server, prefix)
+            views = await self._fetch_views(NATIVE_VIEWS, server)
+        except NoSuchServerError as error:
+            return render_error(str(error), status=NOT_FOUND)
+        except ScrapeError as error:
+            return render_error(str(error), status=UNAVAILABLE)
+        from services.monitor.metrics import exposition, native
+
+        is_local = server in ("", self._servers.local.name, self._servers.local.id)
+        metrics = native.collect_metrics(views, self._processes() if is_local else ())
+        use_openmetrics = "application/openmetrics-text" in request.headers.get("accept", "")
+        return HttpResponse(200, *exposition.encode_metrics(metrics, use_openmetrics=use_openmetrics))
+
+    async def _render_exporter_metrics(self, server: str, prefix: str) -> HttpResponse:
+        views = await self._fetch_views(EXPORTER_VIEWS, server)
+        account_names = views["accountz"].get("accounts", [])[:ACCOUNTS_MAX]
+        details = [await self._query("accountz", server, {"account": name}) for name in account_names]
+        accounts = [reply.data["account_detail"] for reply in details if not reply.error]  # skip just-removed accounts
+        from services.monitor.metrics import exporter, exposition
+
+        collector = exporter.ExporterMetrics(prefix=prefix, server_id=views["varz"]["server_id"])
+        # The exporter's metric names are not valid OpenMetrics.
+        return HttpResponse(200, *exposition.encode_metrics(collector.collect(views, accounts), use_openmetrics=False))
+
+    async def _fetch_views(self, names: Iterable[str], server: str) -> dict[str, Any]:
+        return {name: await self._fetch_view(name, server) for name in names}
+
+    async def _fetch_view(self, name: str, server: str) -> Any:
+        reply = await self._query(name, server, self._options.get(name, {}))
+        if reply.code == UNAVAILABLE and name in OPTIONAL_VIEWS:
+            return OPTIONAL_VIEWS[name]
+        if reply.error:
+            raise ScrapeError(f"{name} of {reply.server.name}: {reply.error}")
+        return reply.data
+
+    async def _query(self, name: str, server: str, options: Mapping[str, Any]) -> ServerReply:
+        [reply] = await self._servers.query(name.upper(), options, server=server)
+        return reply

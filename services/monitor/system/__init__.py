@@ -1,0 +1,1 @@
+"""The monitor's requests over the system account."""

@@ -1,0 +1,103 @@
+"""The monitoring web application: routes paths to handlers, independently of sockets and the event loop."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
+
+from services.monitor.system.client import ALL_SERVERS, NOT_FOUND, NoSuchServerError, ServerQueryClient
+from services.monitor.web.endpoints import ENDPOINTS, HTTP_REQUESTS, ROOT, Endpoint, clean_path, normalize_base_path
+from services.monitor.web.index_page import render_index_page
+from services.monitor.web.query import QueryError
+from services.monitor.web.responses import HttpResponse, render_error, render_not_found, render_replies, render_reply
+
+Handler = Callable[[Request], Awaitable[HttpResponse | Response]]
+"""A request handler. It returns an `HttpResponse`, or a Starlette response if it needs more, such as streaming."""
+
+
+class _AnyMethodEndpoint:
+    """An ASGI wrapper that accepts every HTTP method, unlike Starlette's function endpoints."""
+
+    def __init__(self, handler: Handler) -> None:
+        self._handler = handler
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        response = await self._handler(Request(scope, receive))
+        await (response if isinstance(response, Response) else _to_starlette_response(response))(scope, receive, send)
+
+
+class Site:
+    """A node's monitoring endpoints. Add any extra routes before calling `build_app`."""
+
+    def __init__(self, servers: ServerQueryClient, *, configured_base_path: str) -> None:
+        self._servers = servers
+        self._base = normalize_base_path(configured_base_path)
+        self._requests: Counter[str] = Counter()
+        self._routes = [Route(self._base or ROOT, _AnyMethodEndpoint(self._serve_index))]
+        for endpoint in ENDPOINTS:
+            self.add_route(endpoint.path, self._make_handler(endpoint))
+
+    def add_route(self, path: str, handler: Handler) -> None:
+        """Register a handler under the base path, for all methods.
+
+        The path may have parameters, as in `/why/{question}`.
+        """
+        self._routes.append(Route(self._base + path, _AnyMethodEndpoint(handler)))
+
+    @property
+    def requests(self) -> Mapping[str, int]:
+        """Request counts by endpoint."""
+        return self._requests
+
+    def build_app(self) -> Starlette:
+        """Build the Starlette application."""
+        app = Starlette(routes=self._routes, exception_handlers={NOT_FOUND: _handle_not_found})
+        app.router.redirect_slashes = False
+        return app
+
+    async def _serve_index(self, request: Request) -> HttpResponse:
+        self._requests[ROOT] += 1
+        prefix = f"{self._base.rpartition('/')[2]}/" if self._base else ""
+        return HttpResponse(
+            200, render_index_page(server_name=self._servers.local.name, prefix=prefix), "text/html; charset=utf-8"
+        )
+
+    def _make_handler(self, endpoint: Endpoint) -> Handler:
+        async def handle(request: Request) -> HttpResponse:
+            if endpoint.stats_key:
+                self._requests[endpoint.stats_key] += 1
+            params: dict[str, str] = {}
+            for name, value in request.query_params.multi_items():
+                params.setdefault(name, value)  # the first occurrence wins
+            server, callback = params.get("server", ""), params.get("callback", "")
+            try:
+                options = endpoint.parse_query(params) | {HTTP_REQUESTS: self._requests}
+                replies = await self._servers.query(endpoint.request_name, options, server=server)
+            except QueryError as error:
+                return render_error(str(error))
+            except NoSuchServerError as error:
+                return render_error(str(error), status=NOT_FOUND)
+            if server == ALL_SERVERS:
+                return render_replies(replies, page_format=endpoint.page_format, callback=callback)
+            return render_reply(replies[0], page_format=endpoint.page_format, callback=callback)
+
+        return handle
+
+
+async def _handle_not_found(request: Request, error: Exception) -> Response:
+    path = request.scope["path"]
+    cleaned = clean_path(path)
+    if cleaned != path:
+        query = f"?{request.url.query}" if request.url.query else ""
+        return Response(status_code=307, headers={"Location": cleaned + query})
+    return _to_starlette_response(render_not_found())
+
+
+def _to_starlette_response(response: HttpResponse) -> Response:
+    return Response(response.body, response.status, headers={**response.headers, "Content-Type": response.content_type})

@@ -1,0 +1,188 @@
+"""Handle `$SYS.REQ.CLAIMS` requests: update, lookup, list, pack and delete.
+
+A JWT is stored only if a trusted operator issued it and this server supports its claims. Otherwise the response gives
+the reason.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+from msgspec import Struct, field
+
+from services.resolver.profiles import select_profile
+from services.resolver.store import ClaimsStore, StoreFullError
+from services.shared.config.jwt.account_claims import build_account_options
+from services.shared.config.options.operators import OperatorOptions
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import ANY_KIND, Claims, get_strings, verify_jwt
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.wire.json_text import encode_json
+
+STATUS_OK: Final = 200
+STATUS_ERROR: Final = 500
+UNKNOWN_ACCOUNT: Final = "n/a"
+
+
+class ClaimsResult(Struct, frozen=True, kw_only=True):
+    """The result of an update or delete. `account` is empty for multi-account requests; `error` is set on failure.
+
+    `changes` maps each affected account to its new JWT, or to an empty string if it was deleted.
+    """
+
+    account: str = ""
+    message: str = ""
+    error: str = ""
+    changes: Mapping[str, str] = field(default_factory=dict)
+
+
+class ClaimsHandler:
+    """Serves claims requests from a store. `server` returns the `server` object for each response."""
+
+    __slots__ = ("_is_active", "_operators", "_profile", "_server", "_store", "system_account")
+
+    def __init__(
+        self,
+        store: ClaimsStore,
+        operators: OperatorOptions,
+        *,
+        system_account: str,
+        server: Callable[[], dict[str, Any]],
+        is_active: Callable[[str], bool],
+    ) -> None:
+        self._profile = select_profile(operators)
+        self._is_active = is_active
+        self._store = store
+        self._operators = operators
+        self._server = server
+        self.system_account = system_account
+
+    def encode_response(self, result: ClaimsResult) -> bytes:
+        """Encode a result as the JSON response."""
+        account = {"account": result.account} if result.account else {}
+        if result.error:
+            error = {**account, "code": STATUS_ERROR, "description": result.error}
+            return encode_json({"server": self._server(), "error": error})
+        return encode_json(
+            {"server": self._server(), "data": {**account, "code": STATUS_OK, "message": result.message}}
+        )
+
+    def update(self, token: str, *, expected_account: str = "") -> ClaimsResult:
+        """Handle a pushed account JWT. Its subject must equal `expected_account`, if given."""
+        if not token and expected_account and self._profile.skipped:
+            return ClaimsResult(account=expected_account, error="jwt update error - request body is empty")
+        claims = _try_decode(token)
+        account = expected_account or ("" if claims is None else claims.subject)
+        if account and self._profile.skipped and not self._is_active(account):
+            return ClaimsResult(account=account, message=self._profile.skipped)
+        return self.store_jwt(token, expected_account=expected_account)
+
+    def store_jwt(self, token: str, *, expected_account: str = "") -> ClaimsResult:
+        """Validate and store an account JWT from any source."""
+        account = UNKNOWN_ACCOUNT
+        try:
+            claims = verify_jwt(token, "account")
+            account = claims.subject
+            if expected_account not in ("", account):
+                account = expected_account
+                raise ClaimsError("subject does not match jwt content")
+            if self._operators.strict and claims.issuer in self._operator_keys():
+                raise ClaimsError("operator requires issuer to be a signing key")
+            if claims.issuer not in self._operators.issuers:
+                raise ClaimsError(self._profile.untrusted_issuer)
+            try:
+                build_account_options(claims, jwt=token)
+            except ClaimsError as error:
+                return ClaimsResult(account=account, error=f"{self._profile.invalid} - validation errors: [{error}]")
+            changes = {account: token} if self._store.put(account, token) else {}
+        except (ClaimsError, StoreFullError, OSError) as error:
+            return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
+        return ClaimsResult(account=account, message=self._profile.updated, changes=changes)
+
+    def _operator_keys(self) -> set[str]:
+        """Return the operators' identity keys."""
+        return {verify_jwt(jwt, "operator").subject for jwt in self._operators.jwts}
+
+    def lookup(self, account: str) -> bytes | None:
+        """Return an account's JWT, empty bytes if it is unknown, or None if `account` is not a public key."""
+        return self._store.tokens.get(account, "").encode() if is_public(account) else None
+
+    def list_accounts(self, *, now_s: int) -> bytes:
+        """Encode the list of unexpired accounts."""
+        return encode_json({"data": [account for account, _ in self._unexpired(now_s)], "server": self._server()})
+
+    def pack(self, digest: bytes, *, now_s: int) -> list[bytes]:
+        """Return the PACK responses: all unexpired JWTs unless `digest` matches, then an empty terminator."""
+        if digest == self._store.digest():
+            return [b""]
+        return [*(f"{account}|{token}".encode() for account, token in self._unexpired(now_s)), b""]
+
+    def _unexpired(self, now_s: int) -> list[tuple[str, str]]:
+        return [
+            (account, token)
+            for account, token in self._store.tokens.items()
+            if (claims := _try_decode(token)) is not None and not 0 < claims.expires_s < now_s
+        ]
+
+    def merge(self, packed: str) -> Mapping[str, str]:
+        """Merge one line of a peer's PACK response and return the changes. The more recently issued JWT wins."""
+        account, _, token = packed.partition("|")
+        theirs, ours = _try_decode(token), _try_decode(self._store.tokens.get(account, ""))
+        if ours is not None and ours.issuer not in self._operators.issuers:
+            ours = None  # left over from a different operator
+        if theirs is None or theirs.subject != account or (ours is not None and ours.issued_s > theirs.issued_s):
+            return {}
+        if ours is not None and ours.issued_s == theirs.issued_s and ours.token_id >= theirs.token_id:
+            return {}
+        return self.store_jwt(token, expected_account=account).changes
+
+    def delete(self, token: str) -> ClaimsResult:
+        """Delete the accounts listed in an operator-signed request."""
+        requester = ""
+        try:
+            claims = verify_jwt(token, ANY_KIND)
+            requester = claims.subject
+            accounts = self._validate_delete(claims)
+        except ClaimsError as error:
+            return ClaimsResult(error=f"delete accounts request by {requester} failed - {error}")
+        failures: list[str] = []
+        changes: dict[str, str] = {}
+        for account in accounts:
+            try:
+                changes |= {account: ""} if self._store.remove(account) else {}
+            except OSError as error:
+                failures.append(str(error))
+        if failures:
+            done = len(accounts) - len(failures)
+            reasons = "\n".join(failures)
+            return ClaimsResult(
+                error=f"deleted {done} accounts, failed for {len(failures)} - {reasons}", changes=changes
+            )
+        return ClaimsResult(message=f"deleted {len(accounts)} accounts", changes=changes)
+
+    def _validate_delete(self, claims: Claims) -> tuple[str, ...]:
+        """Return the accounts to delete. Raise ClaimsError if the request is not allowed."""
+        operators = self._operators
+        assert operators.directory is not None, "a resolver with a store has a directory"
+        if not operators.directory.may_delete:
+            raise ClaimsError("delete must be enabled in server config")
+        if claims.issuer not in operators.issuers:
+            raise ClaimsError("not trusted")
+        if claims.issuer != claims.subject:
+            raise ClaimsError("not self signed")
+        accounts = get_strings(claims.nats, "accounts")
+        if "accounts" not in claims.nats or not all(is_public(account, KeyKind.ACCOUNT) for account in accounts):
+            raise ClaimsError("malformed request")
+        if self.system_account in accounts:
+            raise ClaimsError("not allowed to delete system account")
+        if preloaded := set(accounts) & set(operators.directory.preloaded):
+            raise ClaimsError(f"{min(preloaded)} is in the configuration (resolver_preload)")
+        return accounts
+
+
+def _try_decode(token: str) -> Claims | None:
+    try:
+        return verify_jwt(token, "account") if token else None
+    except ClaimsError:
+        return None

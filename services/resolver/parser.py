@@ -1,0 +1,60 @@
+"""Incremental parser for the MSG, HMSG and PONG operations that the router sends over a role link."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+_LINE_BYTES_MAX: Final = 64 * 1024
+_CRLF: Final = b"\r\n"
+
+
+class Message(Struct, frozen=True, kw_only=True):
+    """A received message. Headers without a body indicate a "no responders" status."""
+
+    subject: str
+    reply: str
+    headers: bytes = b""
+    body: bytes
+
+
+class MessageParser:
+    """Buffers partial input. `pongs` counts the PONGs received."""
+
+    __slots__ = ("_buffer", "pongs")
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+        self.pongs = 0
+
+    def feed(self, data: bytes) -> list[Message]:
+        """Return the messages completed by `data`. Raise ValueError on a protocol error."""
+        self._buffer += data
+        messages: list[Message] = []
+        offset = 0
+        while (end := self._buffer.find(_CRLF, offset)) >= 0:
+            operation, *args = bytes(self._buffer[offset:end]).split()
+            next_offset = end + len(_CRLF)
+            if operation in (b"MSG", b"HMSG"):
+                size, header_bytes = int(args[-1]), int(args[-2]) if operation == b"HMSG" else 0
+                if len(self._buffer) < next_offset + size + len(_CRLF):
+                    break
+                message = bytes(self._buffer[next_offset : next_offset + size])
+                args = args[: -2 if operation == b"HMSG" else -1]
+                messages.append(
+                    Message(
+                        subject=args[0].decode(errors="replace"),
+                        reply=args[2].decode(errors="replace") if len(args) > 2 else "",
+                        headers=message[:header_bytes],
+                        body=message[header_bytes:],
+                    )
+                )
+                next_offset += size + len(_CRLF)
+            elif operation == b"PONG":
+                self.pongs += 1
+            offset = next_offset
+        del self._buffer[:offset]
+        if b"\r" not in self._buffer[:_LINE_BYTES_MAX] and len(self._buffer) > _LINE_BYTES_MAX:
+            raise ValueError(f"control line exceeds {_LINE_BYTES_MAX} bytes")
+        return messages

@@ -1,0 +1,74 @@
+"""Send account JWTs to the router and JetStream roles when the resolver is started separately.
+
+The relay has its own link because the main link is not read while an update is being applied. The receiving side is
+`AccountRelay`.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+import msgspec
+import trio
+
+from services.resolver.link import RouterLink
+from services.resolver.parser import Message
+from services.shared.process.role_plan import JETSTREAM_ROLE, ROUTER_ROLE
+from services.shared.role_link.dialer import LinkDialer
+from services.shared.wire import internal_subjects as subjects
+
+ACK_TIMEOUT_S: Final = 5.0
+
+
+class Relay:
+    """`on_lookup` receives an account that a client is waiting for; `on_sync` receives the accounts a role has loaded."""
+
+    def __init__(
+        self, dialer: LinkDialer, *, on_lookup: Callable[[str], None], on_sync: Callable[[list[str]], None]
+    ) -> None:
+        subscriptions = (subjects.ACCOUNT_LOOKUP, subjects.ACCOUNTS_SYNC, f"{subjects.ACCOUNTS_ACK}.*")
+        self._link = RouterLink(dialer, [(subject, "") for subject in subscriptions], on_connect=self.announce)
+        self._on_lookup = on_lookup
+        self._on_sync = on_sync
+        self._request_ids = itertools.count()
+        self._ack_subject = ""
+        self._acked = trio.Event()
+        self._error = ""
+
+    async def run(self) -> None:
+        """Serve until cancelled."""
+        await self._link.run(self._on_messages)
+
+    def announce(self) -> None:
+        """Prompt the other roles to request the current JWTs."""
+        self._link.publish(subjects.RESOLVER_UP, b"")
+
+    def lookup_done(self, account: str) -> None:
+        """Signal that a lookup has finished. Push the account first if it was found."""
+        self._link.publish(subjects.ACCOUNT_LOOKUP_DONE, account.encode())
+
+    async def push(self, tokens: Mapping[str, str]) -> str:
+        """Apply JWTs in the running roles and return any error message. Calls must not overlap."""
+        errors = []
+        # The router comes last: once it admits an account's clients, JetStream must be ready for them.
+        for role in (JETSTREAM_ROLE, ROUTER_ROLE):
+            self._ack_subject, self._acked = f"{subjects.ACCOUNTS_ACK}.{next(self._request_ids)}", trio.Event()
+            self._error = f"the {role} did not acknowledge within {ACK_TIMEOUT_S:g} s"
+            self._link.publish(subjects.account_updates(role), msgspec.json.encode(tokens), reply=self._ack_subject)
+            with trio.move_on_after(ACK_TIMEOUT_S):
+                await self._acked.wait()
+            errors.append(self._error)
+        return "; ".join(filter(None, errors))
+
+    async def _on_messages(self, messages: Sequence[Message]) -> None:
+        for message in messages:
+            if message.subject == subjects.ACCOUNT_LOOKUP:
+                self._on_lookup(message.body.decode(errors="replace"))
+            elif message.subject == subjects.ACCOUNTS_SYNC:
+                self._on_sync(msgspec.json.decode(message.body, type=list[str]))
+            elif message.subject == self._ack_subject:
+                # "No responders" counts as success: that role synchronizes when it starts.
+                self._error = message.body.decode(errors="replace")
+                self._acked.set()

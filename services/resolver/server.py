@@ -1,0 +1,348 @@
+"""Run the resolver: serve claims requests, activate accounts and synchronize with other servers."""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, assert_never
+
+import trio
+
+from services.resolver.activation import AccountActivator
+from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
+from services.resolver.link import RouterLink
+from services.resolver.parser import Message
+from services.resolver.peer_lookups import PeerLookups
+from services.resolver.profiles import select_profile
+from services.resolver.store import ClaimsStore
+from services.shared.config.jwt.active_accounts import summarize_account
+from services.shared.config.options.node import Options
+from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.process.control import (
+    AccountLookupDone,
+    ControlChannel,
+    Failed,
+    Finished,
+    LameDuck,
+    LookupAccount,
+    Ready,
+    Reload,
+    ReloadAck,
+    ReloadOutcome,
+    Stop,
+    StreamsReady,
+)
+from services.shared.process.control_task import SupervisorCommand, run_control
+from services.shared.process.role_plan import RolePlan
+from services.shared.role_link.dialer import LinkDialer
+from services.shared.system.server_info import server_info
+from services.shared.telemetry.log import Logger
+
+if TYPE_CHECKING:
+    from services.resolver.relay import Relay
+    from services.resolver.url_lookups import UrlLookups
+
+SECOND_NS: Final = 1_000_000_000
+INTERVAL_MIN_S: Final = 1.0
+EXPIRY_INTERVAL_MAX_S: Final = 60.0
+"""Maximum interval between cache expiry sweeps."""
+INITIAL_BACKOFF_S: Final = 0.5
+"""Peers may be unreachable at startup, so PACK requests are retried with exponential backoff from this value."""
+DEPENDENCIES_MAX: Final = 1000
+"""Maximum number of accounts visited when following imports."""
+_PACK: Final = "$SYS.REQ.CLAIMS.PACK"
+
+
+class Resolver:
+    """The resolver's components and tasks."""
+
+    def __init__(self, plan: RolePlan, channel: ControlChannel, log: Logger, store: ClaimsStore) -> None:
+        self._options = plan.options
+        self._channel = channel
+        self._log = log
+        self._store = store
+        self._info = server_info(plan.options, plan.identity)
+        self._seq = 0
+        self._activator = AccountActivator(channel.send, plan.options)
+        self._handler = self._make_handler(plan.options)
+        self._inbox = f"_INBOX.{random.randbytes(11).hex()}"
+        operators = plan.options.operators
+        subjects = (*select_profile(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
+        self._dialer = LinkDialer(plan, log)
+        self._link = RouterLink(self._dialer, subjects, on_connect=self._refresh_identity)
+        self._relay = self._make_relay() if plan.is_separate else None
+        self._lookups = PeerLookups(self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply))
+        self._url_lookups = _create_url_lookups(operators, log) if operators.url else None
+        self._pack_received = trio.Event()
+        self._pack_deadline = 0.0
+
+    def _refresh_identity(self) -> None:
+        self._info = server_info(self._options, self._dialer.identity)
+
+    def _make_relay(self) -> Relay:
+        from services.resolver.relay import Relay  # Lazy import: rarely used.
+
+        relay = Relay(
+            self._dialer,
+            on_lookup=lambda account: self._nursery.start_soon(self._look_up, account),
+            on_sync=lambda accounts: self._nursery.start_soon(self._synchronize, accounts),
+        )
+        self._activator.relay = relay.push
+        return relay
+
+    def _make_handler(self, options: Options) -> ClaimsHandler:
+        directory = options.operators.directory or ResolverDirectory(path="")
+        self._interval_s = max(directory.interval_ns / SECOND_NS, INTERVAL_MIN_S)
+        self._timeout_s = directory.timeout_ns / SECOND_NS
+        return ClaimsHandler(
+            self._store,
+            options.operators,
+            system_account=options.system_account,
+            server=self._server,
+            is_active=lambda account: account in self._activator.accounts,
+        )
+
+    def _server(self) -> dict[str, Any]:
+        self._seq += 1
+        return self._info.to_json(seq=self._seq, now_ns=time.time_ns())
+
+    async def serve(self) -> None:
+        """Run until the supervisor sends a stop command or exits."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            nursery.start_soon(self._link.run, self._on_messages)
+            if self._relay is not None:
+                nursery.start_soon(self._relay.run)
+            directory = self._options.operators.directory
+            if directory is not None:
+                nursery.start_soon(self._expire if directory.is_cache else self._sync_with_peers)
+            nursery.start_soon(self._report_ready)
+            await run_control(self._channel, self._handle_command, options=self._options)
+            nursery.cancel_scope.cancel()
+
+    async def _report_ready(self) -> None:
+        await self._link.is_up.wait()
+        if self._handler.system_account in self._activator.missing:
+            self._log.info("Using bootstrapping system account")
+        if self._url_lookups is None:
+            self._channel.send(Ready())
+            await self._load_missing()
+            return
+        error = await self._url_lookups.probe(timeout_s=self._timeout_s)
+        if error:
+            self._channel.send(Failed(text=error))
+            return
+        await self._load_missing()  # the URL is the only source of the system account
+        self._channel.send(Ready())
+
+    async def _load_missing(self) -> None:
+        """Look up and activate accounts that are required but not yet loaded."""
+        await self._activate(await self._collect_jwts(self._activator.missing, fetch=True))
+
+    async def _handle_command(self, command: SupervisorCommand) -> None:
+        match command:
+            case Stop():
+                self._nursery.cancel_scope.cancel()
+            case LameDuck():
+                self._channel.send(Finished())
+            case Reload():
+                self._options = command.options
+                self._activator.reload(command.options)
+                if command.options.operators.has_dynamic_resolver:
+                    self._handler = self._make_handler(command.options)
+                if not command.only_accounts:
+                    self._reload_store(command.options)
+                    await self._reload_url_client(command.options)
+                    if self._relay is not None:
+                        self._relay.announce()
+                self._channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
+            case ReloadOutcome():
+                self._activator.on_outcome(command)
+            case LookupAccount():
+                self._nursery.start_soon(self._look_up, command.account)
+            case StreamsReady() | AccountLookupDone():
+                return
+            case _:
+                assert_never(command)
+
+    async def _reload_url_client(self, options: Options) -> None:
+        """Recreate the HTTP client to pick up changed certificates."""
+        if self._url_lookups is None:
+            return
+        try:
+            before, self._url_lookups = self._url_lookups, _create_url_lookups(options.operators, self._log)
+        except (OSError, ValueError) as error:
+            self._log.error(f"Failed to reload resolver_tls, keeping the previous settings: {error}")
+            return
+        await before.close()
+
+    def _reload_store(self, options: Options) -> None:
+        """Reread the directory and merge in the JWTs from the reloaded configuration."""
+        try:
+            self._store.reload()
+        except OSError as error:
+            self._log.error(f"Failed to read the resolver directory: {error}")
+            return
+        for account in options.accounts:
+            token = "" if account.claims is None else account.claims.jwt
+            if token and self._store.tokens.get(account.name) != token:
+                self._handler.merge(f"{account.name}|{token}")
+
+    # Account lookup and activation.
+
+    async def _look_up(self, account: str) -> None:
+        """Look up and activate an account that a connecting client is waiting for."""
+        if is_public(account, KeyKind.ACCOUNT):
+            await self._activate(await self._collect_jwts([account], fetch=True))
+        if self._relay is not None:
+            self._relay.lookup_done(account)
+        else:
+            self._channel.send(AccountLookupDone(account=account))
+
+    async def _synchronize(self, accounts: Sequence[str]) -> None:
+        """Update a separately started role that has loaded `accounts`."""
+        for start in range(0, len(accounts), DEPENDENCIES_MAX // 2):
+            await self._activate(await self._collect_jwts(accounts[start : start + DEPENDENCIES_MAX // 2], fetch=True))
+        directory = self._options.operators.directory
+        # Only a full resolver can conclude that a missing account was deleted.
+        is_full = directory is not None and not directory.is_cache
+        deleted = [account for account in accounts if is_full and not self._store.find(account)]
+        if error := await self._activator.synchronize(deleted):
+            self._log.error(f"Failed to send account JWTs to the other roles: {error}")
+
+    async def _collect_jwts(self, accounts: Iterable[str], *, fetch: bool) -> dict[str, str]:
+        """Collect the JWTs of `accounts` and their transitive imports, skipping active, unexpired ones.
+
+        With `fetch`, request missing or expired JWTs from peers or the resolver URL.
+        """
+        jwts: dict[str, str] = {}
+        seen: set[str] = set()
+        pending = [*accounts]
+        while pending and len(seen) < DEPENDENCIES_MAX:
+            account = pending.pop()
+            if account in seen:
+                continue
+            seen.add(account)
+            token = self._store.find(account)
+            is_expired = time.time() > summarize_account(token).expires_s
+            if account in self._activator.accounts and not is_expired:
+                continue
+            if fetch and (not token or is_expired):
+                token = await (self._url_lookups or self._lookups).find(account, timeout_s=self._timeout_s)
+                if token and (error := self._handler.store_jwt(token, expected_account=account).error):
+                    self._log.warn(f"Rejected fetched JWT for account {account}: {error}")
+                    continue
+            if token:
+                jwts[account] = token
+                pending += summarize_account(token).imports_from
+        return jwts
+
+    async def _activate(self, tokens: Mapping[str, str]) -> str:
+        if not tokens:
+            return ""
+        error = await self._activator.activate(tokens)
+        if error:
+            self._log.error(f"Account JWTs were stored but could not be activated: {error}")
+            return f"stored but not activated: {error}"
+        return ""
+
+    async def _apply_changes(self, changes: Mapping[str, str]) -> str:
+        """Activate changes to accounts that are active, required or JetStream-enabled. Return any error message."""
+        needed = self._activator.accounts | self._activator.missing
+        relevant = {
+            name: token for name, token in changes.items() if name in needed or summarize_account(token).has_streams
+        }
+        imported = [name for token in relevant.values() for name in summarize_account(token).imports_from]
+        return await self._activate(await self._collect_jwts(imported, fetch=False) | relevant)
+
+    # Requests.
+
+    async def _on_messages(self, messages: Sequence[Message]) -> None:
+        """Handle a batch of requests, activating all changes together before responding."""
+        outcomes = [
+            (message.reply, outcome) for message in messages if (outcome := self._dispatch(message)) is not None
+        ]
+        changes: dict[str, str] = {}
+        for _, outcome in outcomes:
+            changes |= outcome.changes
+        error = await self._apply_changes(changes)
+        for reply, outcome in outcomes:
+            if reply:
+                response = ClaimsResult(account=outcome.account, error=error) if error and outcome.changes else outcome
+                self._link.publish(reply, self._handler.encode_response(response))
+
+    def _dispatch(self, message: Message) -> ClaimsResult | None:
+        """Return the result of a request that may modify the store. Respond to read-only requests immediately."""
+        if self._lookups.on_message(message):
+            return None
+        subject, body = message.subject, message.body
+        match subject.split("."):
+            case [_, _, "CLAIMS", "UPDATE"]:
+                return self._handler.update(_decode(body))
+            case [_, _, "CLAIMS", "DELETE"]:
+                return self._handler.delete(_decode(body))
+            case [*_, account, "CLAIMS", "UPDATE"]:
+                # nats-server reads headers as a part of the JWT here.
+                return self._handler.update(_decode(message.headers + body), expected_account=account)
+            case [*_, account, "CLAIMS", "LOOKUP"]:
+                self._respond(message, self._handler.lookup(account))
+            case [_, _, "CLAIMS", "LIST"]:
+                self._respond(message, self._handler.list_accounts(now_s=int(time.time())))
+            case [_, _, "CLAIMS", "PACK"]:
+                for piece in self._handler.pack(body, now_s=int(time.time())):
+                    self._respond(message, piece)
+            case _:
+                return self._on_pack_response(message)
+        return None
+
+    def _respond(self, message: Message, body: bytes | None) -> None:
+        if message.reply and body is not None:
+            self._link.publish(message.reply, body)
+
+    async def _expire(self) -> None:
+        """Periodically evict cache entries that have exceeded their TTL."""
+        while True:
+            directory = self._options.operators.directory
+            ttl_s = 0.0 if directory is None else directory.ttl_ns / SECOND_NS
+            await trio.sleep(min(ttl_s / 2, EXPIRY_INTERVAL_MAX_S) if ttl_s else EXPIRY_INTERVAL_MAX_S)
+            try:
+                self._store.expire()
+            except OSError as error:
+                self._log.error(f"Failed to remove expired JWTs from the cache: {error}")
+
+    # Peer synchronization.
+
+    async def _sync_with_peers(self) -> None:
+        """Send a PACK request at the configured interval to fetch missing or newer JWTs."""
+        await self._link.is_up.wait()
+        pause_s = INITIAL_BACKOFF_S
+        while True:
+            self._pack_received = trio.Event()
+            self._pack_deadline = trio.current_time() + self._timeout_s
+            self._link.publish(_PACK, self._store.digest(), reply=self._inbox)
+            with trio.move_on_after(self._timeout_s) as timeout:
+                await self._pack_received.wait()
+            no_peers = timeout.cancelled_caught
+            pause_s = min(pause_s * 2, self._interval_s) if no_peers else self._interval_s
+            await trio.sleep(pause_s)
+
+    def _on_pack_response(self, message: Message) -> ClaimsResult | None:
+        """Handle one line of a PACK response, or its terminator."""
+        if message.headers or trio.current_time() > self._pack_deadline:
+            return None
+        self._pack_received.set()
+        self._pack_deadline = trio.current_time() + self._timeout_s
+        return ClaimsResult(changes=self._handler.merge(_decode(message.body))) if message.body else None
+
+
+def _create_url_lookups(operators: OperatorOptions, log: Logger) -> UrlLookups:
+    """Create the URL resolver's client. Raise OSError or ValueError for invalid certificates."""
+    from services.resolver.url_lookups import UrlLookups  # Lazy import of the HTTP client.
+
+    return UrlLookups(operators.url, operators.url_tls, log)
+
+
+def _decode(body: bytes) -> str:
+    return body.decode(errors="replace")

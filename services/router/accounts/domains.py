@@ -1,0 +1,54 @@
+"""Subject mappings that implement JetStream domains.
+
+The local domain's prefix is stripped from requests. In an account with a `default_js_domain`, that domain's prefix is
+added to unprefixed requests.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from services.shared.accounts.registry import jetstream_limits_by_account
+from services.shared.config.options.node import Options
+
+if TYPE_CHECKING:
+    from services.shared.config.options.mappings import SubjectMapping
+
+_REQUESTS: Final = ("INFO", "STREAM.>", "CONSUMER.>", "DIRECT.>", "META.>", "SERVER.>", "ACCOUNT.>")
+_STORES: Final = ("$KV.>", "$OBJ.>")
+
+
+def domain_mappings(options: Options) -> Callable[[str], tuple[SubjectMapping, ...]]:
+    """Return a function that maps an account name to its domain mappings."""
+    # A cluster member strips the prefix even without JetStream. A leafnode without JetStream leaves that to its hub.
+    has_remotes = options.leafnodes is not None and bool(options.leafnodes.remotes)
+    has_domain = options.jetstream is not None or (options.cluster is not None and not has_remotes)
+    local_domain = options.js_domain.name if has_domain else ""
+    base = _mappings(_unprefixed(local_domain)) if local_domain else ()
+    enabled = (
+        jetstream_limits_by_account(options) if options.jetstream is not None and options.default_js_domain else {}
+    )
+
+    def for_account(name: str) -> tuple[SubjectMapping, ...]:
+        default = options.default_js_domain.get(name, "")
+        if default in ("", local_domain) or enabled.get(name) is not None:
+            return base
+        return base + _mappings({local: prefixed for prefixed, local in _unprefixed(default).items()})
+
+    return for_account
+
+
+def _unprefixed(domain: str) -> dict[str, str]:
+    """Map each domain-prefixed subject to its local form."""
+    local = {suffix: f"$JS.API.{suffix}" for suffix in _REQUESTS} | {suffix: suffix for suffix in _STORES}
+    return {f"$JS.{domain}.API.{suffix}": subject for suffix, subject in local.items()}
+
+
+def _mappings(destinations: Mapping[str, str]) -> tuple[SubjectMapping, ...]:
+    from services.shared.config.options.mappings import MappingDestination, SubjectMapping
+
+    return tuple(
+        SubjectMapping(source=source, destinations=(MappingDestination(subject=subject),))
+        for source, subject in destinations.items()
+    )

@@ -1,0 +1,10 @@
+"""Authentication: bind a connection to an account and a set of permissions.
+
+- `directory`: accounts and users, compiled from the options.
+- `connect_options`: CONNECT parsing.
+- `authenticate`, `jwt_validation`: credential checks, which produce a `result.AuthResult`.
+- `recheck`, `jwt_recheck`: reauthorization after a config reload.
+
+Only `account_lookup` and `expiry_timer` wait or read a clock. Nothing is re-exported, so importing a module loads only
+what it needs. Auth callout is not supported and is rejected when the configuration is loaded.
+"""

@@ -1,0 +1,368 @@
+"""Authenticate a CONNECT.
+
+The result is a pure function of the CONNECT options, the connection context and the directory. Checks run in
+nats-server's order, which determines the error that is logged when several apply. JWTs are checked in `jwt_validation`.
+Auth callout is not supported.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
+from services.router.auth.directory import (
+    Account,
+    AuthDirectory,
+    ConnectionType,
+    ListenerKind,
+    ListenerPolicy,
+    User,
+    UserKind,
+)
+from services.router.auth.result import (
+    ANONYMOUS,
+    Authorized,
+    AuthResult,
+    AwaitAccount,
+    CheckPassword,
+    ConnectionLimits,
+    Rejected,
+    UserIdentity,
+    claimed_identity,
+    min_limit,
+)
+from services.router.auth.trusted_proxies import UntrustedProxy, verify_proxy_signature
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.identity.distinguished_names import DistinguishedName, same_relative_names
+from services.shared.identity.nkeys import decode_signature, verify
+from services.shared.identity.passwords import is_bcrypt, matches_plain
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.quote import quote
+
+if TYPE_CHECKING:
+    from services.shared.identity.certificates import PeerCertificate
+
+PROXY_REQUIRED_MESSAGE: Final = "proxy connection required"
+"""Debug message for a direct connection by a user that requires a proxy."""
+
+_PROTOCOLS: Final = (0, 1)
+
+
+class AuthContext(Struct, frozen=True, kw_only=True):
+    """Authentication inputs other than the CONNECT options.
+
+    `nonce` is the nonce sent in INFO, if any. `remote_ip` reflects any PROXY header. `certificate` is the verified peer
+    certificate, if any. `proxy_key` identifies the trusted proxy of an earlier CONNECT. `now_ns` is the wall-clock time
+    for JWT validation.
+    """
+
+    listener: ListenerKind
+    connection_type: ConnectionType
+    nonce: bytes
+    remote_ip: str
+    certificate: PeerCertificate | None = None
+    tls: bool = False
+    proxy_key: str = ""
+    now_ns: int = 0
+
+
+def authenticate(*, connect_options: ConnectOptions, context: AuthContext, directory: AuthDirectory) -> AuthResult:
+    """Authenticate a CONNECT. The caller must complete a `PendingAuth` result; other results are final.
+
+    The account's connection limit needs a live count, so call `check_connection_limit` afterwards.
+    """
+    trusted = directory.trusted_proxies
+    if not trusted or not connect_options.proxy_sig:
+        return _AuthAttempt(connect_options=connect_options, context=context, directory=directory).run()
+    proxy = verify_proxy_signature(connect_options.proxy_sig, nonce=context.nonce, trusted=trusted)
+    if isinstance(proxy, UntrustedProxy):
+        return reject_auth(
+            claimed_identity(connect_options), reason=CloseReason.PROXY_NOT_TRUSTED, debug_texts=proxy.debug_texts
+        )
+    return _AuthAttempt(
+        connect_options=connect_options, context=replace(context, proxy_key=proxy), directory=directory
+    ).run()
+
+
+def authenticate_without_connect(*, context: AuthContext, directory: AuthDirectory) -> AuthResult:
+    """Authenticate a connection whose first operation is not CONNECT.
+
+    This counts as an empty CONNECT if authentication is off, or if a non-nkey no_auth_user allows the connection type.
+    """
+    policy = directory.listeners[context.listener]
+    if policy.auth_required:
+        user = directory.users.get(policy.no_auth_user)
+        if user is None or user.proxy_required or not user.allows(context.connection_type):
+            return reject_auth(ANONYMOUS)
+    return authenticate(connect_options=DEFAULT_CONNECT_OPTIONS, context=context, directory=directory)
+
+
+def check_connection_limit(authorized: Authorized, *, connections: int) -> Rejected | None:
+    """Return a rejection if the account's existing `connections` already reach its limit."""
+    limit = authorized.account.max_connections
+    if limit < 0 or connections < limit:
+        return None
+    return Rejected(
+        err_text=errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED,
+        close_reason=CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED,
+        log_text=errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED,
+        identity=authorized.identity,
+        account=authorized.account,
+        proxy_key=authorized.proxy_key,
+        warning=authorized.warning,
+    )
+
+
+def reject_auth(
+    identity: UserIdentity,
+    *,
+    reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE,
+    debug_texts: tuple[str, ...] = (),
+    proxy_key: str = "",
+) -> Rejected:
+    """Build an authentication failure. The peer sees only `Authorization Violation`."""
+    return Rejected(
+        err_text=errors.AUTHORIZATION_VIOLATION,
+        close_reason=reason,
+        log_text=identity.auth_error_message,
+        identity=identity,
+        debug_texts=debug_texts,
+        proxy_key=proxy_key,
+    )
+
+
+def effective_limits(account: Account, directory: AuthDirectory, user: User | None = None) -> ConnectionLimits:
+    """Return the tightest of the server, account and user limits."""
+    payload = [account.max_payload_bytes, directory.max_payload_bytes]
+    subscriptions = [account.max_subscriptions, directory.max_subscriptions]
+    if user is not None and user.credentials is not None:
+        payload.append(user.credentials.max_payload_bytes)
+        subscriptions.append(user.credentials.max_subscriptions)
+    return ConnectionLimits(max_payload_bytes=min_limit(*payload), max_subscriptions=min_limit(*subscriptions))
+
+
+class _AuthAttempt:
+    """Authentication of a single CONNECT."""
+
+    __slots__ = ("connect_options", "context", "directory", "policy")
+
+    def __init__(self, *, connect_options: ConnectOptions, context: AuthContext, directory: AuthDirectory) -> None:
+        self.connect_options = connect_options
+        self.context = context
+        self.directory = directory
+        self.policy: ListenerPolicy = directory.listeners[context.listener]
+
+    def run(self) -> AuthResult:
+        if not self.policy.auth_required:
+            return self.authorize(None, identity=claimed_identity(self.connect_options))
+        if self.directory.operator_mode:
+            return self.check_jwt()
+        if self.directory.nkeys:
+            nkey = self.connect_options.nkey or (self.policy.no_auth_user if self.has_no_credentials() else "")
+            if nkey in self.directory.nkeys or self.connect_options.nkey:
+                return self.check_nkey(nkey)
+        if self.directory.users:
+            if self.policy.map_certificates:
+                return self.check_certificate()
+            if self.has_no_credentials() and self.policy.no_auth_user in self.directory.users:
+                user = self.directory.users[self.policy.no_auth_user]
+                return self.check_user(user, presented=None)
+            if self.connect_options.user:
+                return self.check_user(
+                    self.directory.users.get(self.connect_options.user), presented=self.connect_options.password
+                )
+        return self.check_single_user()
+
+    def has_no_credentials(self) -> bool:
+        return not (self.connect_options.user or self.connect_options.password or self.connect_options.auth_token)
+
+    def check_nkey(self, nkey: str) -> AuthResult:
+        user = self.directory.nkeys.get(nkey)
+        identity = UserIdentity(nkey=nkey)
+        if user is None or not user.allows(self.context.connection_type):
+            return self.reject(identity)
+        if self.lacks_required_proxy(user):
+            return self.reject_unproxied(identity)
+        if nkey != self.policy.no_auth_user:
+            debug = self.signature_error(nkey)
+            if debug:
+                return self.reject(identity, debug)
+        return self.authorize(user, identity=identity)
+
+    def check_jwt(self) -> AuthResult:
+        # Lazy import: only needed in operator mode.
+        from services.router.auth.jwt_validation import (
+            AccountExpiredError,
+            AccountMissingError,
+            InvalidJwtError,
+            validate_user_jwt,
+        )
+
+        presented = self.connect_options.jwt
+        try:
+            user = validate_user_jwt(
+                presented, directory=self.directory, address=self.context.remote_ip, now_ns=self.context.now_ns
+            )
+        except InvalidJwtError as error:
+            rejected = self.reject(claimed_identity(self.connect_options), str(error))
+            if not isinstance(error, AccountMissingError | AccountExpiredError) or not self.directory.has_resolver:
+                return rejected
+            return AwaitAccount(
+                account=error.account, connect_options=self.connect_options, context=self.context, on_failure=rejected
+            )
+        identity = UserIdentity(jwt_subject=user.name)
+        if self.lacks_required_proxy(user):
+            return self.reject_unproxied(identity)
+        if not user.allows(self.context.connection_type):
+            return self.reject(identity, "Connection type not allowed")
+        assert user.credentials is not None, "a JWT user must have credentials"
+        debug = "" if user.credentials.bearer else self.signature_error(user.name)
+        return self.reject(identity, debug) if debug else self.authorize(user, identity=identity)
+
+    def signature_error(self, nkey: str) -> str:
+        """Return why the nonce signature is invalid, or an empty string if it is valid."""
+        if not self.connect_options.sig:
+            return "Signature missing"
+        signature = decode_signature(self.connect_options.sig)
+        if signature is None:
+            return "Signature not valid base64"
+        if not self.context.nonce or not verify(nkey, message=self.context.nonce, signature=signature):
+            return "Signature not verified"
+        return ""
+
+    def check_certificate(self) -> AuthResult:
+        user = _mapped_user(
+            self.context.certificate, directory=self.directory, connection_type=self.context.connection_type
+        )
+        if user is None:
+            return self.reject(claimed_identity(self.connect_options), self.certificate_error())
+        warning = ""
+        if self.connect_options.user:
+            warning = f"User {quote(self.connect_options.user)} found in connect proto, but user required from cert"
+        return _with_warning(
+            self.check_user(user, presented=self.connect_options.password, by_certificate=True), warning
+        )
+
+    def certificate_error(self) -> str:
+        """Return why the certificate does not map to a user."""
+        if not self.context.tls:
+            return "User required in cert, no TLS connection state"
+        if self.context.certificate is None:
+            return "User required in cert, no peer certificates found"
+        if not self.context.certificate.has_identity:
+            return "User required in cert, none found"
+        return f"User in cert [{quote(self.context.certificate.mapped_subject)}], not found"
+
+    def check_user(self, user: User | None, *, presented: str | None, by_certificate: bool = False) -> AuthResult:
+        """Authenticate a named user. `presented` is None for the no_auth_user."""
+        if user is None or not user.allows(self.context.connection_type):
+            return self.reject(
+                replace(claimed_identity(self.connect_options), user=user.name if user else self.connect_options.user)
+            )
+        identity = replace(claimed_identity(self.connect_options), user=user.name)
+        if self.lacks_required_proxy(user):
+            return self.reject_unproxied(identity)
+        if user.certificate_only and not by_certificate and user.name != self.policy.no_auth_user:
+            return self.reject(identity, f"User {quote(user.name)} requires a client certificate")
+        if presented is None:
+            return self.authorize(user, identity=identity)
+        return self.check_secret(user, presented=presented, identity=identity)
+
+    def check_single_user(self) -> AuthResult:
+        single = self.policy.single
+        identity = claimed_identity(self.connect_options)
+        if self.lacks_required_proxy(self.policy):
+            return self.reject_unproxied(identity)
+        if single is None or (single.kind is UserKind.SINGLE and single.name != self.connect_options.user):
+            return self.reject(identity)
+        presented = self.connect_options.auth_token if single.kind is UserKind.TOKEN else self.connect_options.password
+        return self.check_secret(single, presented=presented, identity=identity)
+
+    def check_secret(self, user: User, *, presented: str, identity: UserIdentity) -> AuthResult:
+        authorized = self.authorize(user, identity=identity)
+        rejected = self.reject(identity)
+        if is_bcrypt(user.secret):
+            return CheckPassword(hash=user.secret, password=presented, on_success=authorized, on_failure=rejected)
+        return authorized if matches_plain(stored=user.secret, provided=presented) else rejected
+
+    def lacks_required_proxy(self, rule: User | ListenerPolicy) -> bool:
+        return rule.proxy_required and not self.context.proxy_key
+
+    def reject_unproxied(self, identity: UserIdentity) -> Rejected:
+        return reject_auth(identity, reason=CloseReason.PROXY_REQUIRED, debug_texts=(PROXY_REQUIRED_MESSAGE,))
+
+    def reject(self, identity: UserIdentity, debug: str = "") -> Rejected:
+        return reject_auth(identity, debug_texts=(debug,) if debug else (), proxy_key=self.context.proxy_key)
+
+    def authorize(self, user: User | None, *, identity: UserIdentity) -> Authorized | Rejected:
+        """Authorize the connection unless its CONNECT requests unsupported options."""
+        if self.connect_options.account or self.connect_options.new_account:
+            return self.reject(identity)
+        if self.connect_options.protocol not in _PROTOCOLS:
+            return self.reject_request(errors.INVALID_CLIENT_PROTOCOL, identity)
+        if self.connect_options.no_responders and not (
+            self.connect_options.headers and self.directory.headers_supported
+        ):
+            return self.reject_request(errors.NO_RESPONDERS_REQUIRES_HEADERS, identity)
+        account = self.directory.accounts[user.account if user else GLOBAL_ACCOUNT]
+        return Authorized(
+            account=account,
+            identity=identity,
+            user=user,
+            limits=effective_limits(account, self.directory, user),
+            listener=self.context.listener,
+            connection_type=self.context.connection_type,
+            proxy_key=self.context.proxy_key,
+        )
+
+    def reject_request(self, text: str, identity: UserIdentity) -> Rejected:
+        proxy_key = self.context.proxy_key
+        return Rejected(
+            err_text=text, close_reason=errors.CLOSES[text], log_text=text, identity=identity, proxy_key=proxy_key
+        )
+
+
+def _with_warning(result: AuthResult, warning: str) -> AuthResult:
+    if not warning or isinstance(result, AwaitAccount):
+        return result
+    if isinstance(result, CheckPassword):
+        then = replace(result.on_success, warning=warning)
+        return replace(result, on_success=then, on_failure=replace(result.on_failure, warning=warning))
+    return replace(result, warning=warning)
+
+
+def _mapped_user(
+    certificate: PeerCertificate | None, *, directory: AuthDirectory, connection_type: ConnectionType
+) -> User | None:
+    """Map a certificate to the first matching user that allows the connection type."""
+    if certificate is None or not certificate.has_identity:
+        return None
+
+    def find_user(name: str) -> User | None:
+        user = directory.users.get(name)
+        return user if user is not None and user.allows(connection_type) else None
+
+    for name in (*certificate.emails, *certificate.dns_names, *certificate.uris):
+        user = find_user(name)
+        if user is not None:
+            return user
+    if certificate.name is not None:
+        allowed = [(name, user) for name, user in directory.names if user.allows(connection_type)]
+        user = _find_user_by_dn(certificate.name, allowed)
+        if user is not None:
+            return user
+    return find_user(certificate.subject_with_domain) or find_user(certificate.mapped_subject)
+
+
+def _find_user_by_dn(subject: DistinguishedName, users: list[tuple[DistinguishedName, User]]) -> User | None:
+    for name, user in users:
+        if name == subject:
+            return user
+    for name, user in users:
+        if same_relative_names(name, subject):
+            return user
+    return None

@@ -1,0 +1,128 @@
+"""Parse the options of a client's CONNECT.
+
+This runs for every connection, so it decodes once and loops once over the fields. Unknown fields are ignored, names are
+case-insensitive, `null` leaves a field unchanged, and a second CONNECT is merged over the first.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final, NoReturn
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.errors import MalformedConnectError
+from services.shared.telemetry.redaction import repr_without
+
+_INT_MIN: Final = -(1 << 63)
+_INT_MAX: Final = (1 << 63) - 1
+
+
+class ConnectOptions(Struct, frozen=True, kw_only=True):
+    """The fields of CONNECT. The defaults apply to a client that never sends one.
+
+    Secrets and signatures are excluded from `repr`.
+    """
+
+    verbose: bool = True
+    pedantic: bool = True
+    echo: bool = True
+    tls_required: bool = False
+    protocol: int = 0
+    headers: bool = False
+    no_responders: bool = False
+    name: str = ""
+    lang: str = ""
+    version: str = ""
+    user: str = ""
+    password: str = ""
+    auth_token: str = ""
+    jwt: str = ""
+    sig: str = ""
+    nkey: str = ""
+    proxy_sig: str = ""
+    account: str = ""
+    new_account: bool = False
+
+    __repr__ = repr_without("password", "auth_token", "jwt", "sig", "proxy_sig")
+
+
+DEFAULT_CONNECT_OPTIONS: Final = ConnectOptions()
+"""Options assumed for a client that never sends CONNECT."""
+
+_FIELDS: Final[dict[str, tuple[str, type]]] = {
+    "verbose": ("verbose", bool),
+    "pedantic": ("pedantic", bool),
+    "echo": ("echo", bool),
+    "tls_required": ("tls_required", bool),
+    "protocol": ("protocol", int),
+    "headers": ("headers", bool),
+    "no_responders": ("no_responders", bool),
+    "name": ("name", str),
+    "lang": ("lang", str),
+    "version": ("version", str),
+    "user": ("user", str),
+    "pass": ("password", str),
+    "auth_token": ("auth_token", str),
+    "jwt": ("jwt", str),
+    "sig": ("sig", str),
+    "nkey": ("nkey", str),
+    "proxy_sig": ("proxy_sig", str),
+    "account": ("account", str),
+    "new_account": ("new_account", bool),
+}
+_JSON_TYPES: Final[dict[type, str]] = {
+    bool: "a boolean",
+    int: "an integer",
+    float: "a number",
+    str: "a string",
+    list: "an array",
+    dict: "an object",
+    type(None): "null",
+}
+
+
+def parse_connect_options(arguments: bytes, *, previous: ConnectOptions = DEFAULT_CONNECT_OPTIONS) -> ConnectOptions:
+    """Parse CONNECT arguments and merge them over `previous`.
+
+    Raise MalformedConnectError unless they are a JSON object with correctly typed fields.
+    """
+    try:
+        document = _DECODER.decode(arguments.decode("utf-8", "replace"))
+    except (ValueError, RecursionError) as error:
+        raise MalformedConnectError(f"CONNECT is not JSON: {error}") from None
+    if type(document) is not dict:
+        if document is None:
+            return previous
+        raise MalformedConnectError(f"CONNECT must be an object, found {_JSON_TYPES[type(document)]}")
+    changes: dict[str, Any] = {}
+    for key, value in document.items():
+        spec = _FIELDS.get(key) or _FIELDS.get(key.casefold())
+        if spec is None or value is None:
+            continue
+        name, kind = spec
+        if type(value) is not kind:
+            raise MalformedConnectError(
+                f'CONNECT field "{name}" must be {_JSON_TYPES[kind]}, found {_JSON_TYPES[type(value)]}'
+            )
+        changes[name] = value
+    if not _INT_MIN <= changes.get("protocol", 0) <= _INT_MAX:
+        raise MalformedConnectError('CONNECT field "protocol" is out of range')
+    if b"\\u" in arguments:
+        _replace_lone_surrogates(changes)
+    return ConnectOptions(**changes) if previous is DEFAULT_CONNECT_OPTIONS else replace(previous, **changes)
+
+
+def _reject_constant(name: str) -> NoReturn:
+    raise ValueError(f"{name} is not a valid JSON number")
+
+
+_DECODER: Final = json.JSONDecoder(parse_constant=_reject_constant)
+
+
+def _replace_lone_surrogates(changes: dict[str, Any]) -> None:
+    """Replace lone surrogates with U+FFFD so that the strings are safe to log."""
+    for name, value in changes.items():
+        if type(value) is str:
+            changes[name] = value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")

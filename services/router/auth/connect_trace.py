@@ -1,0 +1,45 @@
+"""Redact secrets from CONNECT for the trace log, otherwise preserving the client's text.
+
+Secret fields are redacted at any depth, regardless of case or escaping. If the input is not valid JSON, or a secret is
+not a scalar, the output is truncated at the first possible secret.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+
+from services.router.auth.result import REDACTED
+
+_STRING: Final = r'"(?:[^"\\]|\\.)*"'
+_FIELD: Final = re.compile(rf'({_STRING})(?:(\s*:\s*)({_STRING}|[^\s,:"\[\]{{}}]+|[\[{{]))?', re.DOTALL)
+_SECRETS: Final = frozenset(("sig", "proxy_sig", "nkey"))
+_SECRET_HINT: Final = re.compile(r"pass|auth_token|sig|nkey|\\u", re.IGNORECASE)
+"""Matches a possible secret field name in input that is not valid JSON."""
+
+
+def redact_connect(arguments: bytes) -> str:
+    """Return the CONNECT arguments with secrets redacted."""
+    text = arguments.decode(errors="replace")
+    try:
+        json.loads(text)
+    except (ValueError, RecursionError):
+        match = _SECRET_HINT.search(text)
+        return text if match is None else text[: match.end()] + REDACTED
+    parts: list[str] = []
+    end = 0
+    for field in _FIELD.finditer(text):
+        name, colon, value = field.groups()
+        if colon is None or not _is_secret(name):
+            continue
+        if value in ("{", "["):
+            return "".join(parts) + text[end : field.start(3)] + REDACTED
+        parts += text[end : field.start(3)], f'"{REDACTED}"' if value.startswith('"') else REDACTED
+        end = field.end()
+    return "".join(parts) + text[end:]
+
+
+def _is_secret(name: str) -> bool:
+    folded: str = json.loads(name, strict=False).casefold()
+    return "pass" in folded or "auth_token" in folded or folded in _SECRETS

@@ -1,0 +1,394 @@
+"""Accounts, users and listener policies, compiled from the options into one immutable value.
+
+A reload swaps in a new directory; existing connections keep their authorization until `recheck` runs. In operator mode
+the directory has no users, and `jwt_validation` checks user JWTs against its accounts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from enum import Enum
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.errors import AuthConfigError
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, system_account
+from services.shared.identity.distinguished_names import DistinguishedName, parse_name
+from services.shared.identity.errors import NameSyntaxError
+from services.shared.identity.passwords import is_bcrypt
+from services.shared.identity.permissions import UNLIMITED, Permissions
+from services.shared.telemetry.redaction import repr_without
+from services.shared.wire.quote import quote
+
+if TYPE_CHECKING:
+    from services.router.auth.jwt_validation import JwtCredentials
+    from services.shared.config.options.accounts import AccountClaims, AccountOptions
+    from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
+    from services.shared.config.options.node import Options
+    from services.shared.config.options.tls import TlsOptions
+    from services.shared.config.options.websocket import WebsocketOptions
+
+SYNTHETIC_SECRET_CHARS: Final = 8
+
+AUTH_TIMEOUT_NS: Final = 2_000_000_000
+TLS_GRACE_NS: Final = 1_000_000_000
+"""The default auth timeout with TLS is the handshake timeout plus this value."""
+
+PLAINTEXT_WARNING: Final = "Plaintext passwords detected, use nkeys or bcrypt"
+
+
+class ListenerKind(Enum):
+    """The listener that accepted a connection. Each has its own authentication policy."""
+
+    CLIENT = "client"
+    WEBSOCKET = "websocket"
+    LEAF = "leafnode"
+
+
+class ConnectionType(Enum):
+    """The values of `allowed_connection_types`."""
+
+    STANDARD = "STANDARD"
+    WEBSOCKET = "WEBSOCKET"
+    LEAFNODE = "LEAFNODE"
+    LEAFNODE_WS = "LEAFNODE_WS"
+    MQTT = "MQTT"
+    MQTT_WS = "MQTT_WS"
+    IN_PROCESS = "IN_PROCESS"
+
+
+class UserKind(Enum):
+    """A user's authentication method."""
+
+    PASSWORD = "password"
+    NKEY = "nkey"
+    SINGLE = "single"
+    """The single user defined directly in an `authorization` or `websocket` block."""
+    TOKEN = "token"
+    JWT = "jwt"
+
+
+class Account(Struct, frozen=True, kw_only=True):
+    """An account that connections can bind to. A limit of -1 means unlimited.
+
+    `claims` holds the account JWT's claims in operator mode.
+    """
+
+    name: str
+    max_connections: int = UNLIMITED
+    max_subscriptions: int = UNLIMITED
+    max_payload_bytes: int = UNLIMITED
+    max_leafnodes: int = UNLIMITED
+    is_system: bool = False
+    claims: AccountClaims | None = None
+
+    @property
+    def label(self) -> str:
+        """The account's display name."""
+        return self.claims.name if self.claims is not None and self.claims.name else self.name
+
+
+class User(Struct, frozen=True, kw_only=True):
+    """A user that may connect. `name` is the user name, the public nkey, or empty for a token.
+
+    `secret` is the configured password or token, in plaintext or bcrypt. An empty `connection_types` allows every type.
+    `certificate_only` marks a passwordless user that a certificate can map to; an empty password must not authenticate
+    it on other listeners. `credentials` is set for JWT users.
+    """
+
+    kind: UserKind
+    name: str
+    secret: str = ""
+    account: str = GLOBAL_ACCOUNT
+    permissions: Permissions | None = None
+    connection_types: frozenset[ConnectionType] = frozenset()
+    proxy_required: bool = False
+    certificate_only: bool = False
+    credentials: JwtCredentials | None = None
+
+    __repr__ = repr_without("secret")
+
+    def allows(self, connection_type: ConnectionType) -> bool:
+        """Return whether the user may use this connection type."""
+        return not self.connection_types or connection_type in self.connection_types
+
+
+class ListenerPolicy(Struct, frozen=True, kw_only=True):
+    """A listener's authentication requirements.
+
+    `auth_advertised` is `auth_required` in the initial INFO, which a no_auth_user suppresses. `single` is the user or
+    token used when there is no user list. `auth_timeout_ns` is None if authentication is off.
+    """
+
+    auth_required: bool
+    auth_advertised: bool
+    auth_timeout_ns: int | None
+    map_certificates: bool = False
+    no_auth_user: str = ""
+    single: User | None = None
+    proxy_required: bool = False
+
+
+class AuthDirectory(Struct, frozen=True, kw_only=True):
+    """The accounts, users and listener policies of one configuration.
+
+    `users` is keyed by name and `nkeys` by public key. `names` lists users named by a distinguished name, and is only
+    filled if certificates are mapped. `max_subscriptions` and `max_payload_bytes` are server-wide limits.
+    `trusted_proxies` holds public nkeys.
+
+    In `operator_mode` every user presents a JWT; `strict` requires it to be signed by a signing key. With
+    `has_resolver`, unknown accounts can be looked up. A non-empty `pinned` restricts connections to those accounts.
+    """
+
+    accounts: Mapping[str, Account]
+    system_account: str | None
+    users: Mapping[str, User]
+    nkeys: Mapping[str, User]
+    names: tuple[tuple[DistinguishedName, User], ...]
+    listeners: Mapping[ListenerKind, ListenerPolicy]
+    nonce_required: bool
+    headers_supported: bool
+    max_payload_bytes: int
+    max_subscriptions: int
+    plaintext_passwords: bool
+    trusted_proxies: tuple[str, ...] = ()
+    operator_mode: bool = False
+    has_resolver: bool = False
+    pinned: frozenset[str] = frozenset()
+    strict: bool = False
+
+    @property
+    def auth_required(self) -> bool:
+        """The value of `auth_required` in every INFO after the first."""
+        return self.listeners[ListenerKind.CLIENT].auth_required
+
+    def label(self, account: str) -> str:
+        """Return an account's display name, falling back to its name if a reload removed it."""
+        entry = self.accounts.get(account)
+        return account if entry is None else entry.label
+
+
+def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirectory:
+    """Compile the options. Raise AuthConfigError if they conflict.
+
+    `synthetic_secret` is 8 random alphanumeric characters, fixed for the process lifetime. It names the user assigned
+    to anonymous clients when only a system account is configured.
+    """
+    if token := options.fleet.client_token:
+        options = replace(options, authorization=replace(options.authorization, token=token))
+    system = system_account(options)
+    accounts = {account.name: account for account in _accounts(options, system=system)}
+    if system is not None and system not in accounts:
+        raise AuthConfigError("error resolving system account: account missing")
+    mapped_types = frozenset(_mapped_types(options))
+    configured = list(_configured_users(options, mapped_types=mapped_types))
+    _validate_auth_options(options, configured)
+    synthetic = _synthetic_user(options, system=system, secret=synthetic_secret)
+    users = _by_name((*configured, *synthetic))
+    trusted_proxies = options.proxies.trusted if options.proxies is not None else ()
+    return AuthDirectory(
+        accounts=MappingProxyType(accounts),
+        system_account=system,
+        users=MappingProxyType({name: user for name, user in users.items() if user.kind is UserKind.PASSWORD}),
+        nkeys=MappingProxyType({name: user for name, user in users.items() if user.kind is UserKind.NKEY}),
+        names=tuple(_distinguished_names(configured)) if mapped_types else (),
+        listeners=MappingProxyType(_listeners(options, users=users, synthetic=synthetic)),
+        nonce_required=bool(trusted_proxies)
+        or options.operators.enabled
+        or any(user.kind is UserKind.NKEY for user in configured),
+        headers_supported=not options.no_header_support,
+        max_payload_bytes=options.max_payload_bytes,
+        max_subscriptions=options.max_subscriptions or UNLIMITED,
+        plaintext_passwords=_has_plaintext(options, configured),
+        trusted_proxies=trusted_proxies,
+        operator_mode=options.operators.enabled,
+        has_resolver=options.operators.has_dynamic_resolver,
+        pinned=frozenset((*options.operators.pinned, system or "") if options.operators.pinned else ()),
+        strict=options.operators.strict,
+    )
+
+
+def _accounts(options: Options, *, system: str | None) -> Iterator[Account]:
+    yield Account(name=GLOBAL_ACCOUNT, is_system=system == GLOBAL_ACCOUNT)
+    for account in options.accounts:
+        if account.name == GLOBAL_ACCOUNT:
+            raise AuthConfigError(f'"{GLOBAL_ACCOUNT}" is a Reserved Account')
+        yield _account(account, is_system=account.name == system)
+    declared = {account.name for account in options.accounts}
+    if not options.system_account and system is not None and system not in declared:
+        yield Account(name=system, is_system=True)
+
+
+def _account(account: AccountOptions, *, is_system: bool) -> Account:
+    limits = account.limits
+    return Account(
+        name=account.name,
+        max_connections=limits.max_connections,
+        max_subscriptions=limits.max_subscriptions,
+        max_payload_bytes=limits.max_payload_bytes,
+        max_leafnodes=limits.max_leafnodes,
+        is_system=is_system,
+        claims=account.claims,
+    )
+
+
+def _mapped_types(options: Options) -> Iterator[ConnectionType]:
+    """Yield the connection types whose listener has `verify_and_map` set."""
+    if _maps_certificates(options.tls):
+        yield ConnectionType.STANDARD
+    if options.websocket is not None and _maps_certificates(options.websocket.tls):
+        yield ConnectionType.WEBSOCKET
+
+
+def _maps_certificates(tls: TlsOptions | None) -> bool:
+    return tls is not None and tls.verify_and_map
+
+
+def _configured_users(options: Options, *, mapped_types: frozenset[ConnectionType]) -> Iterator[User]:
+    for user in options.authorization.users:
+        yield _user(user, account=GLOBAL_ACCOUNT, mapped_types=mapped_types)
+    for account in options.accounts:
+        for user in account.users:
+            yield _user(user, account=account.name, mapped_types=mapped_types)
+
+
+def _user(user: UserOptions, *, account: str, mapped_types: frozenset[ConnectionType]) -> User:
+    types = _connection_types(user.connection_types)
+    mappable = bool(mapped_types & types if types else mapped_types)
+    return User(
+        kind=UserKind.NKEY if user.nkey else UserKind.PASSWORD,
+        name=user.nkey or user.user,
+        secret="" if user.nkey else user.password,
+        account=account,
+        permissions=user.permissions,
+        connection_types=types,
+        proxy_required=user.proxy_required,
+        certificate_only=mappable and not user.nkey and not user.password,
+    )
+
+
+def _connection_types(names: tuple[str, ...]) -> frozenset[ConnectionType]:
+    requested = [name.upper() for name in names]
+    unknown = [name for name in requested if name not in ConnectionType.__members__]
+    if unknown:
+        raise AuthConfigError(f"invalid connection types [{' '.join(map(quote, unknown))}]")
+    return frozenset(ConnectionType[name] for name in requested)
+
+
+def _by_name(users: Iterable[User]) -> dict[str, User]:
+    by_name: dict[str, User] = {}
+    for user in users:
+        if user.name in by_name:
+            kind = "nkey" if user.kind is UserKind.NKEY else "user"
+            raise AuthConfigError(f"Duplicate {kind} {quote(user.name)} detected")
+        by_name[user.name] = user
+    return by_name
+
+
+def _distinguished_names(users: Iterable[User]) -> Iterator[tuple[DistinguishedName, User]]:
+    for user in users:
+        if user.kind is UserKind.PASSWORD:
+            try:
+                yield parse_name(user.name), user
+            except NameSyntaxError:
+                continue  # an ordinary user name
+
+
+def _synthetic_user(options: Options, *, system: str | None, secret: str) -> tuple[User, ...]:
+    """Return a generated no_auth_user if the configuration defines only the system account."""
+    only_system = [account.name for account in options.accounts] == [system]
+    block = options.authorization
+    without_block = not block.defined and block == type(block)()
+    if not only_system or not without_block or options.no_auth_user or options.operators.enabled:
+        return ()
+    return (User(kind=UserKind.PASSWORD, name=f"nats-{secret}", secret=secret),)
+
+
+def _listeners(
+    options: Options, *, users: Mapping[str, User], synthetic: tuple[User, ...]
+) -> dict[ListenerKind, ListenerPolicy]:
+    block = options.authorization
+    single = _single_user(block, proxy_required=block.proxy_required)
+    required = options.operators.enabled or bool(users) or single is not None
+    timeout_ns = block.timeout_ns or _default_timeout_ns(options.tls)
+    client = ListenerPolicy(
+        auth_required=required,
+        auth_advertised=required and not options.no_auth_user,
+        auth_timeout_ns=timeout_ns if required else None,
+        map_certificates=_maps_certificates(options.tls),
+        no_auth_user=options.no_auth_user or "".join(user.name for user in synthetic),
+        single=single,
+        proxy_required=block.proxy_required,
+    )
+    listeners = {ListenerKind.CLIENT: client}
+    websocket = options.websocket
+    if websocket is not None:
+        websocket_user = _single_user(websocket, proxy_required=block.proxy_required)
+        overrides = websocket_user is not None or bool(websocket.no_auth_user)
+        required = required or overrides
+        listeners[ListenerKind.WEBSOCKET] = ListenerPolicy(
+            auth_required=required,
+            auth_advertised=required,
+            auth_timeout_ns=(websocket.auth_timeout_ns or timeout_ns) if required else None,
+            map_certificates=_maps_certificates(websocket.tls),
+            no_auth_user=websocket.no_auth_user if overrides else client.no_auth_user,
+            single=websocket_user if overrides else single,
+            proxy_required=client.proxy_required,
+        )
+    return listeners
+
+
+def _single_user(block: AuthorizationOptions | WebsocketOptions, *, proxy_required: bool) -> User | None:
+    if block.token:
+        return User(kind=UserKind.TOKEN, name="", secret=block.token, proxy_required=proxy_required)
+    if not block.user:
+        return None
+    return User(kind=UserKind.SINGLE, name=block.user, secret=block.password, proxy_required=proxy_required)
+
+
+def _default_timeout_ns(tls: TlsOptions | None) -> int:
+    return AUTH_TIMEOUT_NS if tls is None else tls.timeout_ns + TLS_GRACE_NS
+
+
+def _validate_auth_options(options: Options, users: list[User]) -> None:
+    block, websocket = options.authorization, options.websocket
+    if block.user and block.token:
+        raise AuthConfigError("Cannot have a user/pass and token")
+    if block.users and block.token:
+        raise AuthConfigError("Can not have a token and a users array")
+    if block.users and block.user:
+        raise AuthConfigError("Can not have a single user/pass and a users array")
+    _validate_no_auth_user(options.no_auth_user, users)
+    if websocket is None:
+        return
+    _validate_no_auth_user(websocket.no_auth_user, users)
+    if users and websocket.user:
+        raise AuthConfigError("websocket authentication username not compatible with presence of users/nkeys")
+    if users and websocket.token:
+        raise AuthConfigError("websocket authentication token not compatible with presence of users/nkeys")
+    if websocket.jwt_cookie and not options.operators.enabled:
+        raise AuthConfigError(
+            "trusted operators or trusted keys configuration is required for JWT authentication via cookie "
+            + quote(websocket.jwt_cookie)
+        )
+
+
+def _validate_no_auth_user(name: str, users: list[User]) -> None:
+    if not name or any(user.name == name for user in users):
+        return
+    if not users:
+        raise AuthConfigError(f'no_auth_user: "{name}" present, but users/nkeys are not defined')
+    raise AuthConfigError(
+        f'no_auth_user: "{name}" not present as user or nkey in authorization block or account configuration'
+    )
+
+
+def _has_plaintext(options: Options, users: list[User]) -> bool:
+    """Return whether to warn about plaintext passwords. Tokens and certificate-only users are ignored."""
+    password = options.authorization.password
+    return bool(password and not is_bcrypt(password)) or any(
+        user.kind is UserKind.PASSWORD and not user.certificate_only and not is_bcrypt(user.secret) for user in users
+    )

@@ -1,0 +1,88 @@
+"""Reauthorize a JWT user after a reload.
+
+- Account unchanged: keep the connection.
+- Permissions or limits changed: update them in place.
+- User revoked: `User Authentication Revoked`.
+- JWT expired: `User Authentication Expired` or `Account Authentication Expired`.
+- Signing key removed or its scope changed: close without -ERR.
+- Anything else, such as a removed account: `Authorization Violation`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from services.router.auth.authenticate import effective_limits
+from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind
+from services.router.auth.jwt_validation import (
+    InvalidJwtError,
+    JwtExpiredError,
+    JwtRevokedError,
+    UnknownIssuerError,
+    validate_user_jwt,
+)
+from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
+from services.router.auth.result import Authorized, UserIdentity
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+
+def recheck_jwt_user(
+    metadata: Mapping[str, Any], *, before: AuthDirectory, after: AuthDirectory, now_ns: int
+) -> RecheckResult:
+    """Decide whether to keep, update or close a connection under the new directory."""
+    name, proxy = metadata["account"], metadata.get("proxy", "")
+    identity = UserIdentity(jwt_subject=metadata["username"])
+    if proxy and proxy not in after.trusted_proxies:
+        return _violation(identity, CloseReason.PROXY_NOT_TRUSTED)
+    old_account, new_account = before.accounts.get(name), after.accounts.get(name)
+    if new_account is None:
+        return _violation(identity)
+    if old_account == new_account and _server_limits(before) == _server_limits(after):
+        return Keep()
+    if _scope_template(old_account, metadata["issuer"]) != _scope_template(new_account, metadata["issuer"]):
+        return Close(err_text=None, close_reason=CloseReason.AUTHENTICATION_FAILURE)
+    try:
+        user = validate_user_jwt(metadata["jwt"], directory=after, address=metadata["ip"], now_ns=now_ns)
+    except JwtRevokedError:
+        text = errors.USER_AUTHENTICATION_REVOKED
+        return Close(err_text=text, close_reason=CloseReason.CREDENTIALS_REVOKED, log_text=text)
+    except JwtExpiredError as error:
+        return Close(err_text=error.err_text, close_reason=errors.CLOSES[error.err_text], debug_text=str(error))
+    except UnknownIssuerError:
+        return Close(err_text=None, close_reason=CloseReason.AUTHENTICATION_FAILURE)
+    except InvalidJwtError as error:
+        return _violation(identity, debug_text=str(error))
+    return ReplacePermissions(
+        authorized=Authorized(
+            account=new_account,
+            identity=identity,
+            user=user,
+            limits=effective_limits(new_account, after, user),
+            listener=ListenerKind(metadata["listener"]),
+            connection_type=ConnectionType(metadata["type"]),
+            proxy_key=proxy,
+        )
+    )
+
+
+def _server_limits(directory: AuthDirectory) -> tuple[int, int]:
+    return directory.max_payload_bytes, directory.max_subscriptions
+
+
+def _scope_template(account: Account | None, issuer: str) -> str | None:
+    """Return the scope template of a signing key, or None if the account has no such key."""
+    keys = () if account is None or account.claims is None else account.claims.signing_keys
+    return next((key.template for key in keys if key.key == issuer), None)
+
+
+def _violation(
+    identity: UserIdentity, reason: CloseReason = CloseReason.AUTHENTICATION_FAILURE, *, debug_text: str = ""
+) -> Close:
+    return Close(
+        err_text=errors.AUTHORIZATION_VIOLATION,
+        close_reason=reason,
+        log_text=identity.auth_error_message,
+        debug_text=debug_text,
+    )

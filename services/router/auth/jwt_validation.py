@@ -1,0 +1,183 @@
+"""User JWT validation.
+
+A JWT is valid if a key of a known account signed it and it is neither expired nor revoked. The nonce signature and
+connection type are checked in `authenticate`. Permissions and limits derive from the JWT, so a reload can revalidate
+it.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+from msgspec import Struct
+
+from services.router.auth.directory import Account, AuthDirectory, ConnectionType, User, UserKind
+from services.router.auth.user_template import expand_template
+from services.shared.config.options.accounts import AccountClaims
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
+from services.shared.telemetry.redaction import repr_without
+from services.shared.wire import errors
+
+SECOND_NS: Final = 1_000_000_000
+ALL_USERS: Final = "*"
+
+
+class InvalidJwtError(ValueError):
+    """The user JWT was rejected. The message is logged at debug level."""
+
+
+class AccountMissingError(InvalidJwtError):
+    """The issuing account is not loaded on this server."""
+
+    def __init__(self, account: str) -> None:
+        super().__init__("Account JWT lookup error: account missing")
+        self.account = account
+
+
+class JwtRevokedError(InvalidJwtError):
+    """The account has revoked the user JWT."""
+
+
+class JwtExpiredError(InvalidJwtError):
+    """The JWT is outside its validity period. Connected clients receive `err_text`."""
+
+    def __init__(self, text: str, *, err_text: str) -> None:
+        super().__init__(text)
+        self.err_text = err_text
+
+
+class AccountExpiredError(JwtExpiredError):
+    """The loaded account JWT has expired. The resolver may have a newer one."""
+
+    def __init__(self, account: str) -> None:
+        super().__init__("Account JWT has expired", err_text=errors.ACCOUNT_AUTHENTICATION_EXPIRED)
+        self.account = account
+
+
+class UnknownIssuerError(InvalidJwtError):
+    """The issuer is not a signing key of the account, or the JWT conflicts with the key's scope."""
+
+
+class JwtCredentials(Struct, frozen=True, kw_only=True):
+    """Attributes specific to JWT users. `issuer` is the signing key.
+
+    If `expires_ns` is set, the connection is closed with `expiry_error` at that wall-clock time.
+    """
+
+    jwt: str
+    issuer: str
+    name: str = ""
+    tags: tuple[str, ...] = ()
+    bearer: bool = False
+    max_payload_bytes: int
+    max_subscriptions: int
+    expires_ns: int | None = None
+    expiry_error: str = ""
+
+    __repr__ = repr_without("jwt")
+
+
+def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_ns: int) -> User:
+    """Validate a user JWT and return its user. Raise InvalidJwtError on failure."""
+    now_s = now_ns // SECOND_NS
+    try:
+        claims = verify_jwt(jwt, "user")
+        if not is_public(claims.subject, KeyKind.USER):
+            raise InvalidJwtError("User JWT subject is not a user public key")
+        if problem := claims.check_validity_period(now_s):
+            raise JwtExpiredError(f"User JWT no longer valid: {problem}", err_text=errors.USER_AUTHENTICATION_EXPIRED)
+        account = _issuer_account(claims, directory)
+        account_claims = account.claims
+        assert account_claims is not None, "accounts of trusted operators have claims"
+        grants = _resolve_grants(claims, account_claims, account=account, strict=directory.strict)
+        if account_claims.expires_s and now_s > account_claims.expires_s:
+            raise AccountExpiredError(account.name)
+        if grants.bearer and account_claims.disallow_bearer:
+            raise InvalidJwtError("Account does not allow bearer tokens")
+        if is_revoked(claims, account_claims):
+            raise JwtRevokedError("User authentication revoked")
+        if not grants.allows_address(address):
+            raise InvalidJwtError(f"Bad src Ip {address}")
+        expires_ns, text = _earliest_expiry(claims, account_claims, grants, now_ns=now_ns)
+        return User(
+            kind=UserKind.JWT,
+            name=claims.subject,
+            account=account.name,
+            permissions=grants.permissions or account_claims.permissions,
+            connection_types=_connection_types(grants),
+            proxy_required=grants.proxy_required,
+            credentials=JwtCredentials(
+                jwt=jwt,
+                issuer=claims.issuer,
+                name=claims.name,
+                tags=claims.tags,
+                bearer=grants.bearer,
+                max_payload_bytes=grants.max_payload_bytes,
+                max_subscriptions=grants.max_subscriptions,
+                expires_ns=expires_ns,
+                expiry_error=text,
+            ),
+        )
+    except ClaimsError as error:
+        raise InvalidJwtError(f"User JWT is not valid: {error}") from None
+
+
+def is_revoked(claims: Claims, account: AccountClaims) -> bool:
+    """Return whether a revocation for this user, or for all users, covers the JWT's issue time."""
+    return any(
+        key in (claims.subject, ALL_USERS) and claims.issued_s <= until_s for key, until_s in account.revocations
+    )
+
+
+def _issuer_account(claims: Claims, directory: AuthDirectory) -> Account:
+    name = get_claim(claims.nats, "issuer_account", str) or claims.issuer
+    if directory.pinned and name not in directory.pinned:
+        raise InvalidJwtError(f"Account {name} not listed as operator pinned account")
+    account = directory.accounts.get(name)
+    if account is None or account.claims is None:
+        raise AccountMissingError(name)
+    return account
+
+
+def _resolve_grants(claims: Claims, account_claims: AccountClaims, *, account: Account, strict: bool) -> UserLimits:
+    """Return the user's permissions and limits, from the JWT or from the template of a scoped signing key."""
+    if claims.issuer == account.name and not strict:
+        return parse_user_limits(claims.nats, version=claims.version)
+    signer = next((key for key in account_claims.signing_keys if key.key == claims.issuer), None)
+    if signer is None:
+        raise UnknownIssuerError("User JWT issuer is not known")
+    if not signer.template:
+        return parse_user_limits(claims.nats, version=claims.version)
+    if has_user_limits(claims.nats):
+        raise UnknownIssuerError("User JWT is not valid: scoped users require no permissions or limits set")
+    template: dict[str, Any] = json.loads(signer.template)
+    return parse_user_limits(expand_template(template, claims, account=account), version=claims.version)
+
+
+def _connection_types(grants: UserLimits) -> frozenset[ConnectionType]:
+    """Return the recognized connection types. Reject a JWT that lists only unknown ones."""
+    known = frozenset(ConnectionType[name] for name in grants.connection_types if name in ConnectionType.__members__)
+    if grants.connection_types and not known:
+        raise InvalidJwtError("Connection type not allowed")
+    return known
+
+
+def _earliest_expiry(
+    claims: Claims, account: AccountClaims, grants: UserLimits, *, now_ns: int
+) -> tuple[int | None, str]:
+    """Return the earliest expiry time and the error to send when it is reached."""
+    expiries = [(claims.expires_s * SECOND_NS, errors.USER_AUTHENTICATION_EXPIRED)] if claims.expires_s else []
+    if account.expires_s:
+        expiries.append((account.expires_s * SECOND_NS, errors.ACCOUNT_AUTHENTICATION_EXPIRED))
+    if grants.times:
+        from services.router.auth.time_windows import window_end_ns  # Lazy import: rarely used.
+
+        end_ns = window_end_ns(grants, now_ns=now_ns)
+        if end_ns is None:
+            raise InvalidJwtError("Outside connect times")
+        expiries.append((end_ns, errors.USER_AUTHENTICATION_EXPIRED))
+    return min(expiries) if expiries else (None, "")

@@ -1,0 +1,152 @@
+"""Authentication results: authorized, rejected, or pending a slow check.
+
+Results carry everything needed for logging and monitoring. Only the short-lived pending results hold the password or
+signature the client sent.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+from msgspec import Struct
+
+from services.router.auth.connect_options import ConnectOptions
+from services.router.auth.directory import Account, ConnectionType, ListenerKind, User
+from services.shared.identity.permissions import UNLIMITED, Permissions
+from services.shared.telemetry.redaction import repr_without
+from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.quote import quote
+
+if TYPE_CHECKING:
+    from services.router.auth.authenticate import AuthContext
+
+REDACTED: Final = "[REDACTED]"
+
+
+class UserIdentity(Struct, frozen=True, kw_only=True):
+    """A connection's actual or claimed identity, for display. Precedence: nkey, user name, JWT subject, token."""
+
+    nkey: str = ""
+    user: str = ""
+    token: bool = False
+    jwt_subject: str = ""
+
+    @property
+    def user_id(self) -> str:
+        """The `authorized_user` in monitoring and `user` in events. Tokens are redacted."""
+        return self.nkey or self.user or self.jwt_subject or (REDACTED if self.token else "")
+
+    @property
+    def label(self) -> str:
+        """The identity as it appears after the account in a log prefix; empty if anonymous."""
+        if self.nkey:
+            return f"nkey:{self.nkey}"
+        if self.user:
+            return f"user:{self.user}"
+        if self.jwt_subject:
+            return f"jwt:{self.jwt_subject}"
+        return "token" if self.token else ""
+
+    @property
+    def auth_error_message(self) -> str:
+        """The message logged when authentication fails."""
+        if self.nkey:
+            return f"authentication error - Nkey {quote(self.nkey)}"
+        if self.user:
+            return f"authentication error - User {quote(self.user)}"
+        if self.jwt_subject:
+            return f"authentication error - JWT User {quote(self.jwt_subject)}"
+        return f'authentication error - Token "{REDACTED}"' if self.token else "authentication error"
+
+
+ANONYMOUS: Final = UserIdentity()
+
+
+class ConnectionLimits(Struct, frozen=True, kw_only=True):
+    """The minimum of the user, account and server limits. -1 means unlimited."""
+
+    max_payload_bytes: int = UNLIMITED
+    max_subscriptions: int = UNLIMITED
+
+
+class Authorized(Struct, frozen=True, kw_only=True):
+    """The connection is bound to `account` as `user`.
+
+    `user` is None if authentication is off. `proxy_key` is the trusted proxy's key, if any. `warning` is logged without
+    the connection prefix.
+    """
+
+    account: Account
+    identity: UserIdentity
+    user: User | None
+    limits: ConnectionLimits
+    listener: ListenerKind
+    connection_type: ConnectionType
+    proxy_key: str = ""
+    warning: str = ""
+
+    @property
+    def permissions(self) -> Permissions | None:
+        """The subject permissions, or None if unrestricted."""
+        return None if self.user is None else self.user.permissions
+
+
+class Rejected(Struct, frozen=True, kw_only=True):
+    """The connection must be closed. `err_text`, if set, is sent to the peer; the other messages are logged.
+
+    `account` is set if the user is valid but the account is at its connection limit. `proxy_key` is the trusted proxy's
+    key, if any.
+    """
+
+    err_text: str | None
+    close_reason: CloseReason
+    log_text: str
+    identity: UserIdentity = ANONYMOUS
+    account: Account | None = None
+    debug_texts: tuple[str, ...] = ()
+    proxy_key: str = ""
+    warning: str = ""
+
+
+class CheckPassword(Struct, frozen=True, kw_only=True):
+    """A pending bcrypt comparison of `password` with `hash`, and the result for each outcome."""
+
+    hash: str
+    password: str
+    on_success: Authorized | Rejected
+    on_failure: Rejected
+
+    __repr__ = repr_without("hash", "password")
+
+
+class AwaitAccount(Struct, frozen=True, kw_only=True):
+    """The user's account is missing or expired.
+
+    Look it up and authenticate again; use `on_failure` if it is not found.
+    """
+
+    account: str
+    connect_options: ConnectOptions
+    context: AuthContext
+    on_failure: Rejected
+
+
+PendingAuth: TypeAlias = CheckPassword | AwaitAccount
+"""Results that require an asynchronous step."""
+
+AuthResult: TypeAlias = Authorized | Rejected | PendingAuth
+
+
+def claimed_identity(connect_options: ConnectOptions) -> UserIdentity:
+    """Return the unverified identity given in CONNECT."""
+    return UserIdentity(nkey=connect_options.nkey, user=connect_options.user, token=bool(connect_options.auth_token))
+
+
+def client_label(version: str, lang: str, name: str) -> str:
+    """Format the client's version, language and name for its log prefix."""
+    return ":".join(part for part in (f"v{version}" if version else "", lang, name) if part)
+
+
+def min_limit(*limits: int) -> int:
+    """Return the smallest limit, treating -1 as unlimited."""
+    return min((limit for limit in limits if limit != UNLIMITED), default=UNLIMITED)

@@ -1,0 +1,29 @@
+"""Time-of-day connection restrictions in user JWTs."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.user_limits import UserLimits
+
+SECOND_NS: Final = 1_000_000_000
+
+
+def window_end_ns(grants: UserLimits, *, now_ns: int) -> int | None:
+    """Return the end of the current window, or None outside all windows. The time zone defaults to the server's."""
+    try:
+        zone = ZoneInfo(grants.times_location) if grants.times_location else None
+    except (ZoneInfoNotFoundError, ValueError, OSError):  # OSError: the name is a directory
+        raise ClaimsError(f"unknown time zone {grants.times_location}") from None
+    now = datetime.fromtimestamp(now_ns / SECOND_NS, tz=zone)
+    midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
+    for window in grants.times:
+        start, end = (midnight + timedelta(seconds=second) for second in (window.start_s, window.end_s))
+        if start > end:
+            end += timedelta(days=1)
+        if start < now < end:
+            return int(end.timestamp()) * SECOND_NS
+    return None

@@ -1,0 +1,269 @@
+"""Compile the options into a `RouterConfig`: auth directory, INFO templates and limits.
+
+`ports` holds the bound listener ports, which differ from the options when the OS chooses them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from services.router.accounts.domains import domain_mappings
+from services.router.accounts.imports import imports_by_account
+from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory
+from services.router.config.advertise import advertised_address, connect_urls, local_urls
+from services.router.connections.connect_handler import RouterConfig
+from services.router.connections.info import InfoTemplate, ServerInfo
+from services.router.websocket.urls import info_endpoint
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
+from services.shared.config.options.node import Options
+from services.shared.engine.rules import Mappings, compile_mappings
+from services.shared.net.listeners import WILDCARDS
+from services.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+
+if TYPE_CHECKING:
+    from services.shared.config.options.cluster import ClusterOptions
+    from services.shared.config.options.gateway import GatewayOptions
+    from services.shared.config.options.jetstream import JetStreamOptions
+    from services.shared.config.options.tls import TlsOptions
+
+JETSTREAM_API_LEVEL: Final = 5
+_GENERATED_NAME_CHARS: Final = 22
+
+
+def engine_accepts_clients(options: Options) -> bool:
+    """Return whether the client listener needs no TLS or PROXY handshake, so that the engine can accept directly."""
+    return options.tls is None and not options.proxy_protocol
+
+
+def accepts_during_startup(options: Options) -> bool:
+    """Return whether the engine may send INFO to clients before the router has fully started.
+
+    Configured routes are dialed first, so that the initial INFO lists the peers and a server that responds is already
+    known to its cluster. Standalone JetStream also starts first.
+    """
+    cluster = enabled_cluster(options)
+    has_routes = cluster is not None and bool(cluster.routes)
+    return (
+        engine_accepts_clients(options)
+        and not has_routes
+        and options.fleet.routers == 1
+        and not waits_for_jetstream(options)
+    )
+
+
+def waits_for_jetstream(options: Options) -> bool:
+    """Return whether clients wait for streams to open.
+
+    They do not in a cluster, where opening may depend on other nodes.
+    """
+    return options.jetstream is not None and enabled_cluster(options) is None
+
+
+def compile_router_config(
+    options: Options,
+    *,
+    identity: Identity,
+    ports: Mapping[str, int],
+    synthetic_secret: str,
+    git_commit: str,
+    advertised: AdvertisedCluster = STANDALONE,
+) -> RouterConfig:
+    """Compile the options. Raise AuthConfigError or ValueError if they are invalid."""
+    directory = compile_directory(options, synthetic_secret=synthetic_secret)
+    intervals = {ListenerKind.CLIENT: options.ping_interval_ns}
+    websocket = options.websocket
+    if websocket is not None and websocket.port:
+        intervals[ListenerKind.WEBSOCKET] = websocket.ping_interval_ns or options.ping_interval_ns
+    return RouterConfig(
+        directory=directory,
+        templates=info_templates(
+            options, directory, identity=identity, ports=ports, git_commit=git_commit, advertised=advertised
+        ),
+        ping_interval_ns=intervals,
+        max_connections=options.max_connections,
+        mappings=_mappings(options, cluster=advertised.name),
+        imports=imports_by_account(options),
+        server_name=identity.server_name,
+    )
+
+
+def info_templates(
+    options: Options,
+    directory: AuthDirectory,
+    *,
+    identity: Identity,
+    ports: Mapping[str, int],
+    git_commit: str,
+    advertised: AdvertisedCluster,
+) -> dict[ListenerKind, InfoTemplate]:
+    """Build the INFO template for each listener."""
+    host, port = advertised_address(
+        host=options.host, port=ports.get(NATS_LISTENER, options.port), advertise=options.client_advertise
+    )
+    urls = () if advertised.urls is None else client_urls(options, ports)
+    templates = {
+        ListenerKind.CLIENT: _template(
+            directory,
+            ListenerKind.CLIENT,
+            identity=identity,
+            git_commit=git_commit,
+            host=host,
+            port=port,
+            tls=options.tls,
+            tls_optional=options.allow_non_tls,
+            cluster=advertised.name,
+            urls=connect_urls(local=() if advertised.lame_duck else urls, learned=advertised.urls),
+            jetstream=options.jetstream,
+        )
+    }
+    websocket = options.websocket
+    if websocket is not None and websocket.port:
+        endpoint = info_endpoint(websocket, bound_port=ports.get(WEBSOCKET_LISTENER, websocket.port))
+        tls = None if websocket.no_tls else websocket.tls
+        urls = () if advertised.ws_urls is None else websocket_urls(options, ports)
+        templates[ListenerKind.WEBSOCKET] = _template(
+            directory,
+            ListenerKind.WEBSOCKET,
+            identity=identity,
+            git_commit=git_commit,
+            host=endpoint.host,
+            port=endpoint.port,
+            tls=tls,
+            tls_optional=False,
+            cluster=advertised.name,
+            urls=connect_urls(local=() if advertised.lame_duck else urls, learned=advertised.ws_urls),
+            jetstream=options.jetstream,
+        )
+    return templates
+
+
+def enabled_cluster(options: Options) -> ClusterOptions | None:
+    """Return the cluster options, or None if clustering is disabled."""
+    return options.cluster if options.cluster is not None and options.cluster.port != 0 else None
+
+
+def may_have_peers(options: Options) -> bool:
+    """Return whether there may be server connections or role links, which refer to accounts by name."""
+    blocks = (enabled_cluster(options), enabled_gateway(options), options.leafnodes, options.jetstream)
+    return (
+        any(block is not None for block in blocks)
+        or options.fleet.routers > 1
+        or options.operators.has_dynamic_resolver
+    )
+
+
+def enabled_gateway(options: Options) -> GatewayOptions | None:
+    """Return the gateway options, or None if gateways are disabled."""
+    return options.gateway if options.gateway is not None and options.gateway.port != 0 else None
+
+
+def has_cluster_name(options: Options) -> bool:
+    """Return whether the cluster or gateway block sets a name."""
+    return any(block is not None and block.name for block in (enabled_cluster(options), enabled_gateway(options)))
+
+
+def cluster_name(options: Options, identity: Identity) -> str:
+    """Return the configured cluster name, or a unique one derived from the server ID."""
+    named = (block.name for block in (enabled_cluster(options), enabled_gateway(options)) if block is not None)
+    return next(filter(None, named), "") or identity.server_id[-_GENERATED_NAME_CHARS:]
+
+
+def initial_advertised_cluster(options: Options, identity: Identity) -> AdvertisedCluster:
+    """Return the cluster details to advertise before any route connects."""
+    if configured_cluster(options) is None and enabled_gateway(options) is None:
+        return STANDALONE
+    return AdvertisedCluster(name=cluster_name(options, identity))
+
+
+def client_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...]:
+    """Return this server's client URLs."""
+    port = ports.get(NATS_LISTENER, options.port)
+    return _urls(host=options.host, port=port, advertise=options.client_advertise)
+
+
+def websocket_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...]:
+    """Return this server's WebSocket URLs."""
+    websocket = options.websocket
+    if websocket is None or not websocket.port:
+        return ()
+    port = ports.get(WEBSOCKET_LISTENER, websocket.port)
+    return _urls(host=websocket.host, port=port, advertise=websocket.advertise)
+
+
+def leafnode_urls(options: Options, ports: Mapping[str, int]) -> tuple[str, ...]:
+    """Return this server's leafnode URLs, excluding WebSocket."""
+    leafnodes = options.leafnodes
+    if leafnodes is None or not leafnodes.port:
+        return ()
+    port = ports.get(LEAF_LISTENER, leafnodes.port)
+    return _urls(host=leafnodes.host, port=port, advertise=leafnodes.advertise)
+
+
+def advertises_leafnodes(options: Options) -> bool:
+    """Return whether cluster peers should advertise this server to their leafnodes."""
+    return options.leafnodes is not None and not options.leafnodes.no_advertise
+
+
+def _urls(*, host: str, port: int, advertise: str) -> tuple[str, ...]:
+    addresses: list[str] = []
+    if host in WILDCARDS and not advertise:
+        # Lazy import: only needed when bound to a wildcard address.
+        from services.shared.net.interfaces import local_hosts
+
+        addresses = local_hosts()
+    return local_urls(host=host or "0.0.0.0", port=port, advertise=advertise, interface_addresses=addresses)
+
+
+def _mappings(options: Options, *, cluster: str) -> dict[str, Mappings | None]:
+    """Compile subject mappings by account. Top-level mappings belong to the global account."""
+    by_account = {GLOBAL_ACCOUNT: options.mappings} | {account.name: account.mappings for account in options.accounts}
+    for_domain = domain_mappings(options)
+    return {
+        name: compile_mappings((*configured, *for_domain(name)), cluster=cluster)
+        for name, configured in by_account.items()
+    }
+
+
+def _template(
+    directory: AuthDirectory,
+    listener: ListenerKind,
+    *,
+    identity: Identity,
+    git_commit: str,
+    host: str,
+    port: int,
+    tls: TlsOptions | None,
+    tls_optional: bool,
+    cluster: str,
+    urls: tuple[str, ...],
+    jetstream: JetStreamOptions | None,
+) -> InfoTemplate:
+    policy = directory.listeners[listener]
+    verify = tls is not None and (tls.verify or tls.verify_and_map)
+    return InfoTemplate(
+        ServerInfo(
+            server_id=identity.server_id,
+            server_name=identity.server_name,
+            version=COMPATIBLE_RELEASE,
+            go=f"{PRODUCT} {PRODUCT_VERSION}",
+            host=host,
+            port=port,
+            max_payload_bytes=directory.max_payload_bytes,
+            xkey=identity.xkey,
+            git_commit=git_commit,
+            headers=directory.headers_supported,
+            auth_advertised=policy.auth_advertised,
+            auth_required=directory.auth_required if listener is ListenerKind.CLIENT else policy.auth_required,
+            tls_required=tls is not None and not tls_optional,
+            tls_verify=verify,
+            tls_available=tls is not None and tls_optional,
+            api_level=JETSTREAM_API_LEVEL,
+            jetstream=jetstream is not None,
+            domain=jetstream.domain if jetstream is not None else "",
+            cluster=cluster,
+            connect_urls=urls,
+        )
+    )

@@ -1,0 +1,1 @@
+"""State of open and recently closed client connections."""

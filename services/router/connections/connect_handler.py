@@ -1,0 +1,375 @@
+"""Handle client CONNECTs and apply the authentication result to the engine.
+
+Clients are tracked here until authenticated. A reload replaces the whole `RouterConfig`. This module does no I/O: the
+engine owns the sockets, and slow checks such as bcrypt are deferred to a callback.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, assert_never
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.accounts.imports import AccountImports
+from services.router.accounts.permissions import PermissionCache
+from services.router.auth.authenticate import authenticate, authenticate_without_connect, check_connection_limit
+from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions, parse_connect_options
+from services.router.auth.connect_trace import redact_connect
+from services.router.auth.directory import AuthDirectory, ListenerKind
+from services.router.auth.errors import MalformedConnectError
+from services.router.auth.result import (
+    REDACTED,
+    Authorized,
+    AuthResult,
+    AwaitAccount,
+    CheckPassword,
+    PendingAuth,
+    Rejected,
+    UserIdentity,
+)
+from services.router.connections.counts import ConnectionCounts
+from services.router.connections.info import InfoTemplate
+from services.router.connections.metadata import (
+    CONNECTION_TYPES,
+    LISTENERS_BY_ID,
+    PendingClient,
+    client_from_accept,
+    client_from_metadata,
+    encode_anonymous_fields,
+    encode_metadata,
+    log_prefix_from_metadata,
+    with_cookies,
+)
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.handover import AcceptInfo, EngineListener, Handover, NoAuthRule
+from services.shared.engine.limits import payload_limit, subscription_limit
+from services.shared.engine.rules import CompiledPermissions, Mappings
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
+
+if TYPE_CHECKING:
+    from services.router.auth.expiry_queue import ExpiryQueue
+
+DeferAuth = Callable[[PendingAuth, Callable[[AuthResult], None]], None]
+"""Completes a pending authentication in the background and calls back with the result."""
+
+
+class RouterConfig(Struct, frozen=True, kw_only=True):
+    """The router's compiled, immutable configuration."""
+
+    directory: AuthDirectory
+    templates: dict[ListenerKind, InfoTemplate]
+    ping_interval_ns: dict[ListenerKind, int]
+    max_connections: int
+    mappings: dict[str, Mappings | None]
+    imports: dict[str, AccountImports]
+    server_name: str
+
+    def client_info(self, client: PendingClient, *, account: str, user: str) -> tuple[bytes, bytes, bytes] | None:
+        """Return the client info shared with imported services, or None if no import has `share` set."""
+        imports = self.imports.get(account)
+        if imports is None or not imports.shares:
+            return None
+        from services.router.connections.client_info import encode_client_info  # Lazy import: rarely used.
+
+        return encode_client_info(client, user=user, server_name=self.server_name)
+
+
+UNAUTHENTICATED: Final = Handover(
+    cid=0,
+    account=0,
+    permit=None,
+    verbose=True,
+    pedantic=True,
+    echo=True,
+    headers=False,
+    no_responders=False,
+    payload_max=0,
+    subs_max=0,
+    ping_interval_ns=0,
+    first_pong_info=b"",
+    about=b"",
+    system=False,
+    connect_within_ns=0,
+)
+"""Handover template for a connection that may only send CONNECT."""
+
+_PLACEHOLDER_CLIENTS: Final = {
+    listener: PendingClient(
+        cid=0, listener=listener, connection_type=CONNECTION_TYPES[listener], ip="", port=0, nonce=b"", started_ns=0
+    )
+    for listener in LISTENERS_BY_ID
+}
+
+
+class ConnectHandler:
+    """Authenticates clients. `on_authorized` receives the handover, the new account and the previous account.
+
+    In operator mode, `wall_ns` is the clock for JWT validation and `expiries` tracks JWT expiry.
+    """
+
+    __slots__ = (
+        "_counts",
+        "_defer_auth",
+        "_engine",
+        "_log",
+        "_numbers",
+        "_pending",
+        "_permission_cache",
+        "config",
+        "expiries",
+        "on_authorized",
+        "wall_ns",
+    )
+
+    def __init__(
+        self,
+        *,
+        engine: ForwardingEngine,
+        config: RouterConfig,
+        numbers: AccountNumbers,
+        permission_cache: PermissionCache[CompiledPermissions],
+        counts: ConnectionCounts,
+        log: Logger,
+    ) -> None:
+        self.config = config
+        self._engine = engine
+        self._numbers = numbers
+        self._permission_cache = permission_cache
+        self._counts = counts
+        self._log = log
+        self._defer_auth: DeferAuth | None = None
+        self.on_authorized: Callable[[Handover, str, str], None] = lambda handover, account, before: None
+        self.wall_ns: Callable[[], int] = lambda: 0
+        self.expiries: ExpiryQueue | None = None
+        self._pending: dict[int, PendingClient] = {}
+
+    def set_defer_auth(self, defer_auth: DeferAuth) -> None:
+        """Set the callback that runs slow authentication steps."""
+        self._defer_auth = defer_auth
+
+    def replace_config(self, config: RouterConfig, permission_cache: PermissionCache[CompiledPermissions]) -> None:
+        """Use a new configuration for subsequent CONNECTs."""
+        self.config = config
+        self._permission_cache = permission_cache
+
+    def engine_listener(self, listener: ListenerKind) -> EngineListener:
+        """Return the engine's settings for a plain TCP listener."""
+        config = self.config
+        return EngineListener(
+            number=LISTENERS_BY_ID.index(listener),
+            initial_handover=self._initial_handover(_PLACEHOLDER_CLIENTS[listener]),
+            info=config.templates[listener].initial_parts(),
+            nonce=config.directory.nonce_required,
+        )
+
+    def register(self, client: PendingClient) -> Handover:
+        """Track a client accepted by the control plane and return its initial handover."""
+        self._pending[client.cid] = client
+        return self._initial_handover(client)
+
+    def _initial_handover(self, client: PendingClient) -> Handover:
+        """Build the handover for a new client, with a CONNECT deadline if authentication is required.
+
+        A client that may skip CONNECT but counts against an account limit is reported by the engine on its first frame.
+        """
+        result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
+        authorized = isinstance(result, Authorized)
+        if isinstance(result, Authorized) and result.account.max_connections < 0:
+            rule = self._no_auth_rule(result) if result.user is None else None
+            return replace(
+                self._build_handover(client, DEFAULT_CONNECT_OPTIONS, result),
+                about=b"",
+                first_pong_info=b"",
+                open_rule=rule,
+            )
+        policy = self.config.directory.listeners[client.listener]
+        return replace(
+            UNAUTHENTICATED,
+            cid=client.cid,
+            ping_interval_ns=self.config.ping_interval_ns[client.listener],
+            connect_within_ns=policy.auth_timeout_ns or 0,
+            silent_ok=authorized,
+        )
+
+    def _no_auth_rule(self, anonymous: Authorized) -> NoAuthRule:
+        """Build the rule that lets the engine accept a CONNECT without credentials itself when authentication is off."""
+        account, limits = anonymous.account, anonymous.limits
+        return NoAuthRule(
+            info=self.config.templates[anonymous.listener].connect_info_parts(
+                max_payload_bytes=limits.max_payload_bytes, account=account.name, is_system=account.is_system
+            ),
+            metadata=encode_anonymous_fields(anonymous),
+            headers=self.config.directory.headers_supported,
+        )
+
+    def pending_client(self, cid: int) -> PendingClient | None:
+        """Return the client if it is still tracked, that is, it is unauthenticated or has a certificate."""
+        return self._pending.get(cid)
+
+    def remove(self, cid: int) -> PendingClient | None:
+        """Stop tracking a closed connection and return its pending state, if any."""
+        if self.expiries is not None:
+            self.expiries.cancel(cid)
+        return self._pending.pop(cid, None)
+
+    def handle_connect(self, cid: int, arguments: bytes, arrival: AcceptInfo | None) -> None:
+        """Handle a first or repeated CONNECT.
+
+        `arrival` is set for the first CONNECT on a connection the engine accepted.
+        """
+        client = client_from_accept(cid, arrival) if arrival is not None else self._pending.get(cid)
+        metadata: dict[str, Any] | None = None
+        if client is None:
+            views = self._engine.views.connections([cid])
+            if not views:
+                return  # already closed
+            metadata = json.loads(views[0].metadata)
+            client = client_from_metadata(cid, metadata)
+        if not arguments:
+            result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
+            self._complete(client, DEFAULT_CONNECT_OPTIONS, result, metadata)
+            return
+        if self._log.trace_enabled:
+            prefix = client.log_prefix if metadata is None else log_prefix_from_metadata(cid, metadata)
+            self._log.trace(f"{prefix} - <<- [CONNECT {redact_connect(arguments)}]")
+        try:
+            connect_options = with_cookies(
+                parse_connect_options(arguments, previous=client.connect_options), client.cookies
+            )
+        except MalformedConnectError as error:
+            self._log.error(f"{client.log_prefix} - {error}")
+            self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
+            return
+        directory, context = self.config.directory, client.auth_context
+        if directory.operator_mode:
+            context = replace(context, now_ns=self.wall_ns())
+        result = authenticate(connect_options=connect_options, context=context, directory=directory)
+        if isinstance(result, CheckPassword | AwaitAccount):
+            self._pending[cid] = client
+            assert self._defer_auth is not None, "set_defer_auth() must be called before handling CONNECT"
+            self._defer_auth(result, lambda final: self._complete_deferred(client, connect_options, final, metadata))
+        else:
+            self._complete(client, connect_options, result, metadata)
+
+    def _complete_deferred(
+        self,
+        client: PendingClient,
+        connect_options: ConnectOptions,
+        result: AuthResult,
+        metadata: dict[str, Any] | None,
+    ) -> None:
+        """Complete a deferred CONNECT unless the connection has since closed."""
+        if client.cid in self._pending:
+            self._complete(client, connect_options, result, metadata)
+
+    def _complete(
+        self,
+        client: PendingClient,
+        connect_options: ConnectOptions,
+        result: AuthResult,
+        metadata: dict[str, Any] | None,
+    ) -> None:
+        if isinstance(result, Authorized):
+            others = self._counts.count(result.account.name)
+            if metadata is not None and metadata["account"] == result.account.name:
+                others -= 1
+            result = check_connection_limit(result, connections=others) or result
+        match result:
+            case Rejected():
+                self._reject(client, connect_options, result)
+            case Authorized():
+                self._authorize(client, connect_options, result, metadata)
+            case CheckPassword() | AwaitAccount():
+                raise TypeError("deferred authentication returned a pending result")
+            case _:
+                assert_never(result)
+
+    def _reject(self, client: PendingClient, connect_options: ConnectOptions, rejected: Rejected) -> None:
+        if rejected.warning:
+            self._log.warn(rejected.warning)
+        for text in rejected.debug_texts:
+            self._log.debug(f"{client.log_prefix} - {text}")
+        self._log.error(f"{client.log_prefix} - {rejected.log_text}")
+        # Keep the claimed identity so that monitoring can report it.
+        self._pending[client.cid] = replace(
+            client,
+            connect_options=redact_rejected_connect(connect_options, rejected.identity),
+            proxy_key=rejected.proxy_key,
+            account="" if rejected.account is None else rejected.account.name,
+        )
+        self._engine.close(client.cid, rejected.close_reason, rejected.err_text)
+
+    def _authorize(
+        self,
+        client: PendingClient,
+        connect_options: ConnectOptions,
+        authorized: Authorized,
+        metadata: dict[str, Any] | None,
+    ) -> None:
+        if authorized.warning:
+            self._log.warn(authorized.warning)
+        handover = self._build_handover(client, connect_options, authorized)
+        if metadata is not None:
+            self._counts.decrement(metadata["account"])
+        self._counts.increment(authorized.account.name)
+        if client.certificate is None:
+            self._pending.pop(client.cid, None)
+        else:
+            # Keep the certificate: it cannot be retrieved again for a second CONNECT.
+            known = replace(client, connect_options=without_secrets(connect_options), proxy_key=authorized.proxy_key)
+            self._pending[client.cid] = known
+        if self.expiries is not None:
+            self.expiries.schedule(client.cid, authorized)
+        self._engine.readmit(handover)
+        self.on_authorized(handover, authorized.account.name, "" if metadata is None else metadata["account"])
+
+    def _build_handover(
+        self, client: PendingClient, connect_options: ConnectOptions, authorized: Authorized
+    ) -> Handover:
+        config = self.config
+        account, limits = authorized.account, authorized.limits
+        info = b""
+        if connect_options.protocol >= 1:
+            info = config.templates[client.listener].connect_info(
+                client_id=client.cid,
+                client_ip=client.ip,
+                max_payload_bytes=limits.max_payload_bytes,
+                account=account.name,
+                is_system=account.is_system,
+            )
+        return Handover(
+            cid=client.cid,
+            account=self._numbers.number(account.name),
+            permit=self._permission_cache.get(authorized.permissions),
+            verbose=connect_options.verbose,
+            pedantic=connect_options.pedantic,
+            echo=connect_options.echo,
+            headers=connect_options.headers and config.directory.headers_supported,
+            no_responders=connect_options.no_responders,
+            payload_max=payload_limit(limits.max_payload_bytes),
+            subs_max=subscription_limit(limits.max_subscriptions),
+            ping_interval_ns=config.ping_interval_ns[client.listener],
+            first_pong_info=info,
+            about=encode_metadata(client, connect_options, authorized),
+            system=account.is_system,
+            connect_within_ns=None,
+            client_info=config.client_info(
+                replace(client, connect_options=connect_options), account=account.name, user=authorized.identity.user_id
+            ),
+        )
+
+
+def without_secrets(connect_options: ConnectOptions) -> ConnectOptions:
+    """Return the CONNECT options with all secrets cleared."""
+    return replace(connect_options, password="", auth_token="", jwt="", sig="", proxy_sig="")
+
+
+def redact_rejected_connect(connect_options: ConnectOptions, identity: UserIdentity) -> ConnectOptions:
+    """Prepare a rejected CONNECT for monitoring: keep the attempted identity and redact the token."""
+    token = REDACTED if connect_options.auth_token else ""
+    return replace(without_secrets(connect_options), user=identity.user, nkey=identity.nkey, auth_token=token)

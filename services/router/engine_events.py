@@ -1,0 +1,294 @@
+"""Drain the engine's event queue and dispatch each event to its handler."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from typing import Protocol
+
+import trio
+
+from services.router.connections.closed_ring import ClosedConnection, ClosedRing
+from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.counts import ConnectionCounts
+from services.router.connections.log_messages import format_violation, log_closed
+from services.router.connections.metadata import client_from_accept, encode_pending_metadata, log_prefix_from_metadata
+from services.router.system.client import format_payload
+from services.router.system.events import SystemEvents
+from services.router.system.tracer import Tracer
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.engine.events import (
+    AutoUnsubscribed,
+    ClientAdmitted,
+    ClientInfoReceived,
+    ConnectionAccepted,
+    ConnectionClosed,
+    ConnectReceived,
+    Delivery,
+    Event,
+    LatencySampled,
+    MessageTraced,
+    PeerErrorReceived,
+    PeerInfoReceived,
+    PermissionViolation,
+    ProtocolTrace,
+    SlowConsumer,
+)
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.role_link.handover import is_link
+from services.shared.system.events import EventClient
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
+
+EVENTS_MAX = 512
+"""Maximum number of events handled before yielding to other tasks."""
+
+PREFIXES_MAX = 1024
+"""Number of closed connections whose log prefix is cached for late trace events."""
+
+
+class PeerHandler(Protocol):
+    """Handles engine events for routes, gateways or role links."""
+
+    def on_info(self, cid: int, text: bytes) -> None:
+        """Handle an INFO from the peer."""
+
+    def on_closed(self, cid: int, reason: CloseReason, detail: str) -> bool:
+        """Handle a closed connection. Return whether it belonged to this handler."""
+
+    def log_prefix(self, cid: int) -> str:
+        """Return the connection's log prefix, or an empty string if it belongs to another handler."""
+
+
+class LeafnodeHandler(Protocol):
+    """Handles engine events for leafnode connections."""
+
+    def on_connect(self, cid: int, text: bytes) -> bool:
+        """Handle CONNECT. Return False if `cid` is not a leafnode connection."""
+
+    def on_info(self, cid: int, text: bytes) -> bool:
+        """Handle INFO. Return False if `cid` is not a leafnode connection."""
+
+    def on_error(self, cid: int, text: bytes) -> None:
+        """Handle an -ERR from the peer."""
+
+    def client_info(self, cid: int) -> EventClient | None:
+        """Describe the peer for system events, or return None if it is not a leafnode."""
+
+    def on_closed(self, cid: int, reason: CloseReason, detail: str) -> bytes | None:
+        """Handle a closed connection. Return its JSON metadata if it was a leafnode."""
+
+    def log_prefix(self, cid: int) -> str:
+        """Return the log prefix, or an empty string if `cid` is not a leafnode connection."""
+
+
+class EventDispatcher:
+    """Routes engine events to the router's components."""
+
+    __slots__ = (
+        "_connect_handler",
+        "_counts",
+        "_dropped",
+        "_engine",
+        "_events",
+        "_log",
+        "_numbers",
+        "_prefixes",
+        "_ring",
+        "_tracer",
+        "leafnodes",
+        "on_message",
+        "on_service_latency",
+        "servers",
+    )
+
+    def __init__(
+        self,
+        *,
+        engine: ForwardingEngine,
+        connect_handler: ConnectHandler,
+        counts: ConnectionCounts,
+        numbers: AccountNumbers,
+        tracer: Tracer,
+        ring: ClosedRing,
+        events: SystemEvents,
+        log: Logger,
+    ) -> None:
+        self._events = events
+        self._numbers = numbers
+        self._tracer = tracer
+        self._ring = ring
+        self._engine = engine
+        self._connect_handler = connect_handler
+        self._counts = counts
+        self._log = log
+        self._dropped = 0
+        self._prefixes: dict[int, str] = {}
+        self.on_message: Callable[[Delivery], None] | None = None
+        self.on_service_latency: Callable[[LatencySampled], None] | None = None
+        self.servers: list[PeerHandler] = []
+        self.leafnodes: LeafnodeHandler | None = None
+
+    def dispatch(self, event: Event) -> None:
+        """Handle one engine event."""
+        match event:
+            case Delivery():
+                if self.on_message is not None:
+                    self.on_message(event)
+            case ConnectReceived():
+                if self.leafnodes is None or not self.leafnodes.on_connect(event.cid, event.json):
+                    self._connect_handler.handle_connect(event.cid, event.json, event.accepted)
+            case ClientAdmitted():
+                account = self._numbers.name(event.account)
+                self._counts.increment(account)
+                self._events.client_connected(event.cid, account)
+            case ConnectionClosed():
+                self._on_closed(event)
+            case ConnectionAccepted():
+                self._log.debug(
+                    f"{client_from_accept(event.cid, event.accepted).log_prefix} - Client connection created"
+                )
+            case PermissionViolation():
+                violation = format_violation(event.kind, event.subject, event.queue, event.sid)
+                self._log.error(f"{self._prefix(event.cid)} - {violation}")
+            case LatencySampled():
+                if self.on_service_latency is not None:
+                    self.on_service_latency(event)
+            case SlowConsumer():
+                write = self._log.warn if is_link(event.cid) else self._log.info
+                write(f"{self._prefix(event.cid)} - {event.text}")
+            case AutoUnsubscribed(cid, sid, limit):
+                name = sid.decode(errors="replace")
+                self._log.debug(f"{self._prefix(cid)} - Auto-unsubscribe limit of {limit} reached for sid '{name}'")
+            case PeerInfoReceived():
+                if self.leafnodes is not None and self.leafnodes.on_info(event.cid, event.json):
+                    return
+                for servers in self.servers:
+                    if servers.log_prefix(event.cid):
+                        servers.on_info(event.cid, event.json)
+            case PeerErrorReceived():
+                if self.leafnodes is not None:
+                    self.leafnodes.on_error(event.cid, event.text)
+            case ClientInfoReceived():
+                self._check_info(event.cid, event.json)
+            case MessageTraced():
+                self._tracer.report(event, now_ns=time.time_ns())
+            case ProtocolTrace():
+                self._trace(event)
+            case _:
+                raise ValueError(f"unexpected engine event {type(event).__name__}")
+
+    def flush(self, *, from_engine: bool = True) -> None:
+        """Publish queued system events. Pass `from_engine=False` if any originated in the control plane."""
+        self._events.flush(now_ns=time.monotonic_ns(), wall_ns=time.time_ns(), from_engine=from_engine)
+
+    def report_drops(self) -> None:
+        """Log a warning if the engine dropped events because the control plane fell behind."""
+        dropped = self._engine.dropped_events()
+        if dropped > self._dropped:
+            self._log.warn(
+                f"{dropped - self._dropped} engine events were dropped because the control plane fell behind"
+            )
+            self._dropped = dropped
+
+    def _on_closed(self, event: ConnectionClosed) -> None:
+        cid, account, reason, detail, raw_metadata = (
+            event.cid,
+            event.account,
+            event.reason,
+            event.detail,
+            event.metadata,
+        )
+        if any(servers.on_closed(cid, reason, detail) for servers in self.servers):
+            return
+        if self.leafnodes is not None:
+            client_info = self.leafnodes.client_info(cid)
+            if (metadata := self.leafnodes.on_closed(cid, reason, detail)) is not None:
+                closed = ClosedConnection(
+                    cid=cid,
+                    account=account,
+                    reason=reason,
+                    stopped_ns=time.time_ns(),
+                    metadata=metadata,
+                    final_stats=event.stats,
+                    subscriptions=event.subscriptions,
+                )
+                self._ring.add(closed)
+                if client_info is not None:
+                    self._events.leafnode_disconnected(client_info, closed)
+                return
+        client = self._connect_handler.remove(cid)
+        if client is None and event.accepted:
+            client = client_from_accept(cid, event.accepted)
+        prefix = client.log_prefix if client is not None else ""
+        if raw_metadata:
+            metadata = json.loads(raw_metadata)
+            self._counts.decrement(metadata["account"])
+            prefix = log_prefix_from_metadata(cid, metadata)
+        if prefix and self._log.trace_enabled:
+            self._cache_prefix(cid, prefix)
+        log_closed(self._log, cid=cid, raw_metadata=raw_metadata, client=client, reason=reason, detail=detail)
+        text = raw_metadata or (encode_pending_metadata(client) if client is not None else b"")
+        if text:
+            closed = ClosedConnection(
+                cid=cid,
+                account=account if raw_metadata else None,
+                reason=reason,
+                stopped_ns=time.time_ns(),
+                metadata=text,
+                final_stats=event.stats,
+                subscriptions=event.subscriptions,
+            )
+            self._ring.add(closed)
+            self._events.client_disconnected(closed)
+
+    def _check_info(self, cid: int, text: bytes) -> None:
+        """Close the connection if a client's INFO is not valid JSON; otherwise ignore it."""
+        try:
+            json.loads(text)
+        except ValueError:
+            self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
+
+    def _trace(self, event: ProtocolTrace) -> None:
+        prefix = self._prefix(event.cid)
+        self._log.trace(f"{prefix} - {event.arrow} [{event.line.decode(errors='replace')}]")
+        if event.payload:
+            self._log.trace(f"{prefix} - {event.arrow} {format_payload(event.payload)}")
+
+    def _prefix(self, cid: int) -> str:
+        """Return a connection's log prefix. Events may still arrive after the connection has closed."""
+        if prefix := next(filter(None, (servers.log_prefix(cid) for servers in self.servers)), ""):
+            return prefix
+        if self.leafnodes is not None and (prefix := self.leafnodes.log_prefix(cid)):
+            return prefix
+        views = self._engine.views.connections([cid])
+        if not views:
+            return self._prefixes.get(cid, f"cid:{cid}")
+        raw_metadata, accept_info = views[0].metadata, views[0].accept_info
+        if raw_metadata:
+            return log_prefix_from_metadata(cid, json.loads(raw_metadata))
+        return client_from_accept(cid, accept_info).log_prefix if accept_info else f"cid:{cid}"
+
+    def _cache_prefix(self, cid: int, prefix: str) -> None:
+        if len(self._prefixes) >= PREFIXES_MAX:
+            del self._prefixes[next(iter(self._prefixes))]
+        self._prefixes[cid] = prefix
+
+
+def dispatch_pending(engine: ForwardingEngine, dispatcher: EventDispatcher) -> bool:
+    """Dispatch up to EVENTS_MAX events and return whether there were any."""
+    events = engine.events(at_most=EVENTS_MAX)
+    for event in events:
+        dispatcher.dispatch(event)
+    dispatcher.flush()
+    return bool(events)
+
+
+async def run_dispatcher(engine: ForwardingEngine, dispatcher: EventDispatcher) -> None:
+    """Dispatch engine events until cancelled."""
+    while True:
+        await trio.lowlevel.wait_readable(engine.events_fd)
+        while dispatch_pending(engine, dispatcher):
+            await trio.lowlevel.checkpoint()
+        dispatcher.report_drops()

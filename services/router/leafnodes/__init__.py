@@ -1,0 +1,1 @@
+"""Leafnode connections, both accepted and solicited."""

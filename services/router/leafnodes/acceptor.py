@@ -1,0 +1,181 @@
+"""Handshake for inbound leafnode connections: INFO, TLS and compression.
+
+Each connection gets a task bounded by the auth timeout. It is then handed over to the engine regardless of what it has
+sent, so protocol errors and auth timeouts are handled in one place.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from typing import Final
+
+import trio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.directory import ListenerKind
+from services.router.auth.nonces import NONCE_ENTROPY_BYTES, encode_nonce
+from services.router.leafnodes.connect_handler import LeafConnectHandler, TransportInfo
+from services.router.leafnodes.protocol import LINE_BYTES_MAX, parse_hub_info
+from services.router.leafnodes.registry import describe_tls
+from services.router.listeners.tls_handshake import HandshakeFailed, Plaintext, TlsListenerConfig, negotiate_tls
+from services.shared.cluster.compression import NOT_SUPPORTED, OFF, UnknownCompressionError, negotiate_mode
+from services.shared.cluster.routes.protocol import MalformedLineError
+from services.shared.config.options.compression import CompressionOptions
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.handover import Handover
+from services.shared.engine.layers import TlsSession
+from services.shared.identity.certificates import PeerCertificate
+from services.shared.identity.errors import CertificateError
+from services.shared.net.layered_stream import LayeredStream
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
+
+_COMPRESSION_DISABLED: Final = ("", OFF, NOT_SUPPORTED)
+
+
+class LeafListenerConfig(Struct, frozen=True, kw_only=True):
+    """TLS and compression settings of the leafnode listener."""
+
+    tls: TlsListenerConfig | None
+    compression: CompressionOptions
+
+
+class LeafAcceptor:
+    """Runs inbound leafnode handshakes. A reload affects only later connections."""
+
+    __slots__ = ("_connect_handler", "_engine", "_log", "config")
+
+    def __init__(
+        self, *, config: LeafListenerConfig, connect_handler: LeafConnectHandler, engine: ForwardingEngine, log: Logger
+    ) -> None:
+        self.config = config
+        self._connect_handler = connect_handler
+        self._engine = engine
+        self._log = log
+
+    async def handle_connection(self, connection: socket.socket, ip: str, port: int) -> None:
+        """Run the handshake, then hand the connection over to the engine or close it."""
+        with connection:
+            mode = self.config.compression.mode
+            info_line, handover = self._register(ip, port, transport=TransportInfo(), compression=mode)
+            tls, session, info_sent = self.config.tls, None, False
+            try:
+                if tls is not None:
+                    result = await negotiate_tls(
+                        connection,
+                        tls,
+                        info_line=info_line,
+                        now_ns=time.monotonic_ns,
+                        on_start=lambda: self._log_debug(handover.cid, "Starting TLS leafnode server handshake"),
+                    )
+                    if isinstance(result, HandshakeFailed):
+                        self._connect_handler.on_handshake_failed(
+                            handover.cid, result.reason, result.text.replace("TLS", "TLS leafnode", 1)
+                        )
+                        return
+                    assert not isinstance(result, Plaintext), "TLS is never optional for leafnodes"
+                    session, info_sent = result.session, result.info_sent
+                    self._on_tls_established(handover.cid, session)
+                stream = LayeredStream(trio.socket.from_stdlib_socket(connection), tls=session)
+                await self._finish_handshake(
+                    stream, handover, info_line=b"" if info_sent else info_line, compression=mode
+                )
+            except OSError as error:
+                self._connect_handler.on_handshake_failed(handover.cid, CloseReason.READ_ERROR, str(error))
+
+    async def handle_websocket(self, stream: LayeredStream, ip: str, port: int, *, ws_compressed: bool) -> None:
+        """Run the handshake on an upgraded WebSocket. S2 is not offered if `ws_compressed`."""
+        mode = "" if ws_compressed else self.config.compression.mode
+        info_line, handover = self._register(ip, port, transport=TransportInfo(websocket=True), compression=mode)
+        if stream.tls is not None:
+            self._on_tls_established(handover.cid, stream.tls)
+        try:
+            await self._finish_handshake(stream, handover, info_line=info_line, compression=mode)
+        except OSError as error:
+            self._connect_handler.on_handshake_failed(handover.cid, CloseReason.READ_ERROR, str(error))
+
+    def _register(self, ip: str, port: int, *, transport: TransportInfo, compression: str) -> tuple[bytes, Handover]:
+        nonce = encode_nonce(os.urandom(NONCE_ENTROPY_BYTES))
+        return self._connect_handler.register(
+            ip, port, nonce=nonce, now_ns=time.time_ns(), transport=transport, compression=compression
+        )
+
+    def _on_tls_established(self, cid: int, session: TlsSession) -> None:
+        version, suite = tls_details = describe_tls(session)
+        self._connect_handler.on_tls_established(cid, tls_details, self._certificate(cid, session))
+        self._log_debug(cid, f"TLS version {version}, cipher suite {suite}")
+
+    def _log_debug(self, cid: int, text: str) -> None:
+        pending = self._connect_handler.find_pending(cid)
+        if pending is not None:
+            self._log.debug(f"{pending.log_prefix} - {text}")
+
+    def _certificate(self, cid: int, session: TlsSession) -> PeerCertificate | None:
+        der = session.peer_certificate_der
+        if der is None or not self._connect_handler.directory.listeners[ListenerKind.LEAF].map_certificates:
+            return None
+        # Lazy import: the X.509 library is large and rarely needed.
+        from services.shared.identity.certificates import parse_certificate
+
+        try:
+            return parse_certificate(der)
+        except CertificateError as error:
+            self._log_debug(cid, f"Failed to parse peer certificate: {error}")
+            return None
+
+    async def _finish_handshake(
+        self, stream: LayeredStream, handover: Handover, *, info_line: bytes, compression: str
+    ) -> None:
+        """Send INFO, negotiate compression if enabled, and hand the connection over to the engine."""
+        timeout_s = (handover.connect_within_ns or 0) / 1e9
+        deadline = trio.current_time() + timeout_s if timeout_s else float("inf")
+        buffer = _ReadBuffer()
+        with trio.move_on_at(deadline):
+            await stream.send(info_line)
+            if compression not in _COMPRESSION_DISABLED:
+                await self._negotiate_compression(stream, buffer, handover.cid, local=compression)
+        if self._connect_handler.find_pending(handover.cid) is None:
+            return
+        fd, layers = stream.detach(buffer.received)
+        remaining_ns = max(1, round((deadline - trio.current_time()) * 1e9)) if timeout_s else 0
+        self._engine.adopt(
+            fd,
+            replace(handover, connect_within_ns=remaining_ns),
+            received=layers.received,
+            tls=layers.tls,
+            framing=layers.framing,
+            s2=layers.s2,
+        )
+
+    async def _negotiate_compression(self, stream: LayeredStream, buffer: _ReadBuffer, cid: int, *, local: str) -> None:
+        """Enable S2 if the leafnode requests it before CONNECT. Leave any other input for the engine."""
+        while b"\n" not in buffer.received:
+            data = await stream.recv()
+            if not data or len(buffer.received) > LINE_BYTES_MAX:
+                return
+            buffer.received += data
+        line, _, rest = buffer.received.partition(b"\n")
+        verb, _, argument = line.partition(b" ")
+        if verb.upper() != b"INFO":
+            return
+        try:
+            mode = negotiate_mode(local, parse_hub_info(argument.strip()).compression)
+        except (MalformedLineError, UnknownCompressionError) as error:
+            self._log_debug(cid, f"Error processing leafnode INFO: {error}")
+            return
+        buffer.received = rest
+        if mode:
+            buffer.received = stream.start_compression(mode, self.config.compression.rtt_thresholds_ns, rest)
+            await stream.send(self._connect_handler.initial_info(cid, compression=mode))
+
+
+class _ReadBuffer:
+    """Bytes read during the handshake that must be passed to the engine."""
+
+    __slots__ = ("received",)
+
+    def __init__(self) -> None:
+        self.received = b""

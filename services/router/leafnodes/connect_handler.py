@@ -1,0 +1,504 @@
+"""Authenticate leafnode CONNECTs and register the resulting connections.
+
+The engine owns the socket before and after CONNECT, so this module does no I/O and is independent of the transport.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, assert_never
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.accounts.permissions import PermissionCache
+from services.router.auth.authenticate import AuthContext, authenticate, effective_limits
+from services.router.auth.connect_options import ConnectOptions, parse_connect_options
+from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind
+from services.router.auth.errors import MalformedConnectError
+from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
+from services.router.auth.result import Authorized, AuthResult, AwaitAccount, CheckPassword, Rejected
+from services.router.connections.connect_handler import DeferAuth
+from services.router.leafnodes.outbound_handshake import LeafFailed
+from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions
+from services.router.leafnodes.protocol import (
+    HubInfo,
+    LeafConnect,
+    LocalServerInfo,
+    encode_connect_info,
+    encode_initial_info,
+    encode_jetstream_offer,
+    parse_leaf_connect,
+    redact_leaf_connect,
+)
+from services.router.leafnodes.registry import LeafPeer, LeafRegistry, build_leaf_metadata, leaf_prefix
+from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
+from services.shared.cluster.compression import NOT_SUPPORTED, OFF
+from services.shared.cluster.routes.protocol import MalformedLineError
+from services.shared.config.options.leafnodes import RemoteOptions
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.handover import Handover
+from services.shared.engine.limits import payload_limit, subscription_limit
+from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.identity.certificates import PeerCertificate
+from services.shared.identity.permissions import Permissions
+from services.shared.telemetry.log import Logger
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+from services.shared.wire.quote import quote
+
+if TYPE_CHECKING:
+    from services.router.auth.expiry_queue import ExpiryQueue
+
+SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
+RESERVED_CLUSTER: Final = "cluster name is reserved"
+SAME_CLUSTER: Final = "remote leafnode has same cluster name"
+WRONG_PORT: Final = "attempted to connect to leaf node port"
+
+
+def format_loop_error(account: str) -> str:
+    """Format the error for a detected leafnode loop."""
+    return f"Loop detected for leafnode account={quote(account)}. Delaying attempt to reconnect for 30s"
+
+
+class TransportInfo(Struct, frozen=True, kw_only=True):
+    """A connection's transport. `tls` is (version, cipher suite); `certificate` is set only with `verify_and_map`."""
+
+    websocket: bool = False
+    tls: tuple[str, str] = ("", "")
+    certificate: PeerCertificate | None = None
+
+
+class PendingLeaf(Struct, frozen=True, kw_only=True):
+    """An unauthenticated leafnode and its claimed identity. `started_ns` is wall-clock time."""
+
+    cid: int
+    ip: str
+    port: int
+    nonce: bytes
+    started_ns: int
+    transport: TransportInfo
+    user: str = ""
+    name: str = ""
+    version: str = ""
+
+    @property
+    def log_prefix(self) -> str:
+        return leaf_prefix(self.ip, self.port, self.cid, websocket=self.transport.websocket)
+
+    @property
+    def metadata(self) -> dict[str, Any]:
+        """The metadata that `connz` reports after the connection closes."""
+        transport = self.transport
+        return build_leaf_metadata(
+            ip=self.ip, port=self.port, started_ns=self.started_ns, websocket=transport.websocket, tls=transport.tls
+        )
+
+
+class _Rejection(Struct, frozen=True, kw_only=True):
+    """The reason for rejecting an authenticated leafnode."""
+
+    reason: CloseReason
+    text: str
+
+
+class LeafConnectHandler:
+    """Authenticates and registers leafnodes. `cluster` returns the local cluster name."""
+
+    __slots__ = (
+        "_authorized",
+        "_defer_auth",
+        "_engine",
+        "_log",
+        "_numbers",
+        "_pending",
+        "_permission_cache",
+        "cluster",
+        "expiries",
+        "on_connected",
+        "policy",
+        "registry",
+        "server",
+        "shared_domain",
+        "wall_ns",
+    )
+
+    def __init__(
+        self,
+        *,
+        engine: ForwardingEngine,
+        policy: LeafPolicy,
+        server: LocalServerInfo,
+        numbers: AccountNumbers,
+        registry: LeafRegistry,
+        cluster: Callable[[], str],
+        defer_auth: DeferAuth,
+        log: Logger,
+    ) -> None:
+        self.policy = policy
+        self.server = server
+        self.registry = registry
+        self.cluster = cluster
+        self._engine = engine
+        self._numbers = numbers
+        self._defer_auth = defer_auth
+        self._log = log
+        self._permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+        self._pending: dict[int, PendingLeaf] = {}
+        self._authorized: dict[int, Authorized] = {}
+        self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
+        self.wall_ns: Callable[[], int] = lambda: 0
+        """Clock for JWT validation."""
+        self.expiries: ExpiryQueue | None = None
+        """Tracks JWT expiry in operator mode."""
+        self.shared_domain = SharedDomain(
+            apply=self._set_permissions, offer=self._offer_jetstream, defers=not server.jetstream
+        )
+
+    def _set_permissions(self, cid: int, permissions: Permissions) -> None:
+        self._engine.set_permissions(cid, self._permission_cache.get(permissions))
+
+    def _offer_jetstream(self, cid: int) -> None:
+        self._engine.send_to_peer(cid, encode_jetstream_offer(self.server, cluster=self.cluster(), client_id=cid))
+
+    def extends(self, remote: RemoteOptions, hub: HubInfo) -> bool:
+        """Return whether to request extension of the hub's JetStream domain on a solicited connection."""
+        is_system = (remote.account or GLOBAL_ACCOUNT) == self.directory.system_account
+        return self.policy.extends_hub and is_system and not remote.hub and hub.domain == self.server.domain
+
+    def reload(self, policy: LeafPolicy) -> None:
+        """Apply a new policy and disconnect leafnodes whose authorization changed."""
+        before, self.policy = self.policy.directory, policy
+        self._permission_cache.clear()
+        for peer in self.registry:
+            self._engine.set_timeouts(peer.cid, ping_interval_ns=policy.ping_interval_ns, overrides=policy.timeouts)
+        for cid, authorized in tuple(self._authorized.items()):
+            outcome = self._recheck(cid, authorized, before)
+            if not isinstance(outcome, Close) and self._default_account_changed(cid, authorized):
+                outcome = Close(err_text=None, close_reason=CloseReason.CLIENT_CLOSED)
+            match outcome:
+                case Keep():
+                    pass
+                case ReplacePermissions(authorized=new):
+                    # Permissions are only exchanged during the handshake, so a change requires a reconnect.
+                    if (new.permissions, new.limits) != (authorized.permissions, authorized.limits):
+                        self._disconnect(
+                            cid,
+                            CloseReason.AUTHENTICATION_EXPIRED,
+                            None,
+                            "Permissions or limits changed, closing leafnode connection",
+                        )
+                case Close(err_text=text, close_reason=reason, log_text=log_text):
+                    self._disconnect(cid, reason, text, log_text)
+                case _:
+                    assert_never(outcome)
+
+    def _recheck(self, cid: int, authorized: Authorized, before: AuthDirectory) -> RecheckResult:
+        """Reauthorize a connected leafnode against the new directory."""
+        user, peer = authorized.user, self.registry.find(cid)
+        if user is None or user.credentials is None or peer is None:
+            return recheck(authorized, self.directory)
+        # Lazy import: only needed in operator mode.
+        from services.router.auth.jwt_recheck import recheck_jwt_user
+
+        metadata = {
+            "account": user.account,
+            "username": user.name,
+            "issuer": user.credentials.issuer,
+            "ip": peer.ip,
+            "jwt": user.credentials.jwt,
+            "listener": authorized.listener.value,
+            "type": authorized.connection_type.value,
+        }
+        return recheck_jwt_user(metadata, before=before, after=self.directory, now_ns=self.wall_ns())
+
+    def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
+        """Return whether an anonymous leafnode is bound to an account that is no longer the default."""
+        peer = self.registry.find(cid)
+        return authorized.user is None and peer is not None and peer.account != self.policy.default_account
+
+    def _disconnect(self, cid: int, reason: CloseReason, text: str | None, log_text: str) -> None:
+        peer = self.registry.find(cid)
+        if peer is not None and log_text:
+            self._log.error(f"{peer.log_prefix} - {log_text}")
+        self._engine.close(cid, reason, text)
+
+    @property
+    def directory(self) -> AuthDirectory:
+        """The users and accounts available to leafnodes."""
+        return self.policy.directory
+
+    def register(
+        self, ip: str, port: int, *, nonce: bytes, now_ns: int, transport: TransportInfo, compression: str
+    ) -> tuple[bytes, Handover]:
+        """Track an inbound connection and return its initial INFO and handover."""
+        pending = PendingLeaf(
+            cid=self._engine.next_cid(), ip=ip, port=port, nonce=nonce, started_ns=now_ns, transport=transport
+        )
+        self._pending[pending.cid] = pending
+        self._log.info(f"{pending.log_prefix} - Leafnode connection created ")
+        return self.initial_info(pending.cid, compression=compression), self.initial_handover(pending.cid)
+
+    def initial_info(self, cid: int, *, compression: str) -> bytes:
+        """Encode the INFO for an inbound connection. An empty `compression` is omitted."""
+        return encode_initial_info(
+            self.server,
+            cluster=self.cluster(),
+            client_id=cid,
+            nonce=self._pending[cid].nonce.decode(),
+            compression=compression,
+        )
+
+    def on_tls_established(self, cid: int, tls: tuple[str, str], certificate: PeerCertificate | None) -> None:
+        """Record the TLS details of an inbound connection."""
+        pending = self._pending[cid]
+        transport = replace(pending.transport, tls=tls, certificate=certificate)
+        self._pending[cid] = replace(pending, transport=transport)
+
+    def on_handshake_failed(self, cid: int, reason: CloseReason, detail: str) -> None:
+        """Log and remove a connection that closed before handover."""
+        pending = self._pending.pop(cid, None)
+        if pending is not None:
+            if detail:
+                self._log.error(f"{pending.log_prefix} - {detail}")
+            self._log.info(f"{pending.log_prefix} - Leafnode connection closed: {reason.text}")
+
+    def initial_handover(self, cid: int) -> Handover:
+        """Build a handover that allows only CONNECT, within the auth timeout."""
+        return Handover(
+            cid=cid,
+            account=0,
+            permit=None,
+            verbose=False,
+            pedantic=False,
+            echo=False,
+            headers=self.directory.headers_supported,
+            no_responders=False,
+            payload_max=payload_limit(self.directory.max_payload_bytes),
+            subs_max=0,
+            ping_interval_ns=self.policy.ping_interval_ns,
+            first_pong_info=b"",
+            about=b"",
+            system=False,
+            connect_within_ns=self.policy.auth_timeout_ns,
+            kind="leaf_below",
+            watch=self.policy.timeouts,
+        )
+
+    def handle_connect(self, cid: int, text: bytes) -> bool:
+        """Handle CONNECT. Return False if `cid` is not a pending leafnode connection."""
+        pending = self._pending.get(cid)
+        if pending is None:
+            return False
+        if self._log.trace_enabled:
+            self._log.trace(f"{pending.log_prefix} - <<- [CONNECT {redact_leaf_connect(text)}]")
+        try:
+            connect_options, connect = parse_connect_options(text), parse_leaf_connect(text)
+        except (MalformedConnectError, MalformedLineError) as error:
+            self._log.error(f"{pending.log_prefix} - {error}")
+            self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
+            return True
+        result = self._authenticate(pending, connect_options)
+        if isinstance(result, CheckPassword | AwaitAccount):
+            self._defer_auth(result, lambda final: self._complete_deferred(pending, connect, final))
+        else:
+            self._complete(pending, connect, result)
+        return True
+
+    def register_solicited(self, peer: LeafPeer) -> LeafFailed | None:
+        """Register a connection to a hub, or return a failure if it would form a loop."""
+        if self.registry.reaches_cluster(peer.cluster, peer.account):
+            return LeafFailed(text=format_loop_error(peer.account), err=format_loop_error(peer.account))
+        self.registry.add(peer)
+        return None
+
+    def solicited_handover(self, peer: LeafPeer, remote: RemoteOptions, info: HubInfo) -> Handover:
+        """Build the handover for a connection to a hub."""
+        account, granted = self.directory.accounts[peer.account], info.permissions
+        permissions = build_leaf_permissions(
+            incoming=None if granted is None else granted.subscribe,
+            outgoing=None if granted is None else granted.publish,
+            incoming_denied=remote.deny_imports,
+            outgoing_denied=remote.deny_exports,
+            responses=granted,
+        )
+        blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)
+        hub = LeafConnection(server_id=peer.server_id, permissions=permissions, blocked=blocked)
+        self.shared_domain.hub_joined(peer.cid, hub)
+        if self.extends(remote, info) and not info.is_natsfleet:
+            self._log.warn(
+                f"{peer.log_prefix} - JetStream not extended: the hub is not natsfleet. Use default_js_domain"
+            )
+        limits = effective_limits(account, self.directory)
+        return replace(
+            self.initial_handover(peer.cid),
+            account=self._numbers.number(account.name),
+            permit=self._permission_cache.get(hub.effective()),
+            headers=info.headers and self.directory.headers_supported,
+            payload_max=payload_limit(limits.max_payload_bytes),
+            subs_max=subscription_limit(limits.max_subscriptions),
+            system=account.is_system,
+            connect_within_ns=None,
+            kind="leaf_above" if peer.spoke else "leaf_below",
+            leaf=(peer.cluster.encode(), peer.isolated),
+        )
+
+    def remove(self, cid: int) -> PendingLeaf | None:
+        """Stop tracking a closed connection and return its pending state, if any."""
+        self._authorized.pop(cid, None)
+        self.shared_domain.remove(cid)
+        if self.expiries is not None:
+            self.expiries.cancel(cid)
+        return self._pending.pop(cid, None)
+
+    def find_pending(self, cid: int) -> PendingLeaf | None:
+        """Return the connection if it has not yet authenticated."""
+        return self._pending.get(cid)
+
+    def _authenticate(self, pending: PendingLeaf, connect_options: ConnectOptions) -> AuthResult:
+        context = AuthContext(
+            listener=ListenerKind.LEAF,
+            connection_type=ConnectionType.LEAFNODE_WS if pending.transport.websocket else ConnectionType.LEAFNODE,
+            nonce=pending.nonce,
+            remote_ip=pending.ip,
+            certificate=pending.transport.certificate,
+            tls=bool(pending.transport.tls[0]),
+            now_ns=self.wall_ns(),
+        )
+        # Ignore CONNECT options that apply only to clients.
+        connect_options = replace(connect_options, protocol=1, no_responders=False, account="", new_account=False)
+        return authenticate(connect_options=connect_options, context=context, directory=self.directory)
+
+    def _complete_deferred(self, pending: PendingLeaf, connect: LeafConnect, result: AuthResult) -> None:
+        if pending.cid in self._pending:
+            self._complete(pending, connect, result)
+
+    def _complete(self, pending: PendingLeaf, connect: LeafConnect, result: AuthResult) -> None:
+        match result:
+            case Rejected():
+                self._pending[pending.cid] = replace(
+                    pending, user=result.identity.user_id, name=connect.name, version=connect.version
+                )
+                for text in result.debug_texts:
+                    self._log.debug(f"{pending.log_prefix} - {text}")
+                self._log.error(f"{pending.log_prefix} - {result.log_text}")
+                self._engine.close(pending.cid, result.close_reason, result.err_text)
+            case Authorized():
+                self._authorized[pending.cid] = result
+                self._authorize(pending, connect, self._bind_account(result))
+            case CheckPassword() | AwaitAccount():
+                raise TypeError("deferred authentication returned a pending result")
+            case _:
+                assert_never(result)
+
+    def _bind_account(self, authorized: Authorized) -> Authorized:
+        if authorized.user is not None:
+            return authorized
+        return replace(authorized, account=self.directory.accounts[self.policy.default_account])
+
+    def _authorize(self, pending: PendingLeaf, connect: LeafConnect, authorized: Authorized) -> None:
+        rejection = self._validate(connect, authorized)
+        if rejection is not None:
+            self._log.error(f"{pending.log_prefix} - {rejection.text}")
+            self._engine.close(pending.cid, rejection.reason, rejection.text)
+            return
+        account = authorized.account
+        peer = LeafPeer(
+            cid=pending.cid,
+            ip=pending.ip,
+            port=pending.port,
+            name=connect.name,
+            server_id=connect.server_id,
+            cluster=connect.cluster,
+            account=account.name,
+            remote_account=connect.remote_account,
+            spoke=connect.is_hub,
+            solicited=False,
+            isolated=self.policy.isolate or connect.isolate,
+            started_ns=pending.started_ns,
+            user=authorized.identity.user_id,
+            websocket=pending.transport.websocket,
+            version=connect.version,
+            tls=pending.transport.tls,
+            compression=OFF if connect.compress_mode == OFF else NOT_SUPPORTED,
+        )
+        duplicate = self.registry.find_duplicate(peer)
+        if duplicate is not None:
+            text = CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION.text
+            self._engine.close(duplicate.cid, CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION, text)
+        del self._pending[pending.cid]
+        self.registry.add(peer)
+        if self.expiries is not None:
+            self.expiries.schedule(pending.cid, authorized)
+        domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
+        self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
+        leaf = self._connection(connect, authorized)
+        self._engine.readmit(self._build_handover(connect, authorized, peer, leaf))
+        shares = self.policy.offers_jetstream and account.is_system and connect.domain == self.server.domain
+        if extends := shares and connect.extends_jetstream:
+            self._log.info(
+                f"{peer.log_prefix} - Extending JetStream domain {quote(connect.domain)} to {peer.remote_name}"
+            )
+        self.shared_domain.leaf_joined(peer.cid, leaf, extends=extends)
+        self.on_connected(peer)
+
+    def _validate(self, connect: LeafConnect, authorized: Authorized) -> _Rejection | None:
+        """Run the post-authentication checks, in nats-server's order."""
+        limit = self.policy.directory.accounts[authorized.account.name].max_leafnodes
+        if 0 <= limit <= self.registry.count(authorized.account.name):
+            text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
+            return _Rejection(reason=CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text=text)
+        if connect.lang:
+            return _Rejection(reason=CloseReason.INCORRECT_PORT, text=WRONG_PORT)
+        if " " in connect.cluster:
+            return _Rejection(reason=CloseReason.PROTOCOL_VIOLATION, text=SPACES_IN_CLUSTER)
+        if connect.cluster == "_":
+            return _Rejection(reason=CloseReason.PROTOCOL_VIOLATION, text=RESERVED_CLUSTER)
+        if self.policy.is_too_old(connect.version):
+            text = f"connection rejected since minimum version required is {quote(self.policy.min_version)}"
+            return _Rejection(reason=CloseReason.MINIMUM_VERSION_REQUIRED, text=text)
+        if connect.gateway:
+            text = f"Rejecting connection from gateway {quote(connect.gateway)} on the leafnode port"
+            return _Rejection(reason=CloseReason.WRONG_GATEWAY, text=text)
+        if connect.cluster and connect.cluster == self.cluster():
+            return _Rejection(reason=CloseReason.CLUSTER_NAMES_IDENTICAL, text=SAME_CLUSTER)
+        return None
+
+    def _connection(self, connect: LeafConnect, authorized: Authorized) -> LeafConnection:
+        account, granted = authorized.account, authorized.permissions
+        permissions = build_leaf_permissions(
+            incoming=None if granted is None else granted.publish,
+            outgoing=None if granted is None else granted.subscribe,
+            incoming_denied=(),
+            outgoing_denied=connect.deny_publish,
+            responses=granted,
+        )
+        blocked = self.policy.blocked_subjects(account.name, is_system=account.is_system)
+        return LeafConnection(server_id=connect.server_id, permissions=permissions, blocked=blocked)
+
+    def _build_handover(
+        self, connect: LeafConnect, authorized: Authorized, peer: LeafPeer, leaf: LeafConnection
+    ) -> Handover:
+        account, limits, granted = authorized.account, authorized.limits, authorized.permissions
+        info = encode_connect_info(
+            self.server,
+            cluster=self.cluster(),
+            client_id=peer.cid,
+            account=account.name,
+            is_system=account.is_system,
+            permissions=granted,
+        )
+        return replace(
+            self.initial_handover(peer.cid),
+            account=self._numbers.number(account.name),
+            permit=self._permission_cache.get(leaf.effective()),
+            headers=connect.headers and self.directory.headers_supported,
+            payload_max=payload_limit(limits.max_payload_bytes),
+            subs_max=subscription_limit(limits.max_subscriptions),
+            first_pong_info=info,
+            system=account.is_system,
+            connect_within_ns=None,
+            kind="leaf_above" if peer.spoke else "leaf_below",
+            leaf=(connect.cluster.encode(), peer.isolated),
+        )

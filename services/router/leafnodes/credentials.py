@@ -1,0 +1,57 @@
+"""Credentials for authenticating to a hub: URL user info, an nkey seed, or a creds file."""
+
+from __future__ import annotations
+
+import base64
+import re
+from typing import Final
+
+from msgspec import Struct
+
+from services.router.leafnodes.protocol import ConnectCredentials
+from services.shared.config.urls.leafnodes import LeafUrl
+from services.shared.identity.nkeys import public_key, sign
+from services.shared.telemetry.redaction import repr_without
+
+_BLOCK: Final = re.compile(r"\s*[^\n]*-{3,}[^\n]*-{3,}\r?\n([\w\-.=]+)\r?\n[^\n]*-{3,}[^\n]*-{3,}(?:\r?\n|$)")
+_SEED: Final = re.compile(r"^\s*(S[OAU][A-Z2-7]+)", re.MULTILINE)
+
+
+class MalformedCredentialsError(ValueError):
+    """A creds file is malformed. The message never includes the secret."""
+
+
+class Secret(Struct, frozen=True, kw_only=True):
+    """An nkey seed and its optional user JWT."""
+
+    seed: str
+    jwt: str = ""
+
+    __repr__ = repr_without("seed", "jwt")
+
+
+def parse_credentials(text: str, *, path: str) -> Secret:
+    """Extract the JWT and seed from a creds file. Raise MalformedCredentialsError on failure."""
+    blocks = _BLOCK.findall(text)
+    if len(blocks) < 2:
+        raise MalformedCredentialsError(f'LeafNode Remote Credentials file "{path}" malformed')
+    if not _SEED.match(blocks[1]):
+        raise MalformedCredentialsError(f'LeafNode Remote Credentials file "{path}" has malformed seed')
+    return Secret(jwt=blocks[0], seed=blocks[1])
+
+
+def build_credentials(url: LeafUrl, secret: Secret | None, *, nonce: str) -> ConnectCredentials:
+    """Build the authentication fields of CONNECT. Raise ValueError for an invalid seed."""
+    user, password = url.user, url.password
+    basic = ConnectCredentials(user=user, password=password or "", auth_token=user if user and password is None else "")
+    if secret is None:
+        return basic
+    sig = base64.urlsafe_b64encode(sign(secret.seed, nonce.encode())).rstrip(b"=").decode()
+    return ConnectCredentials(
+        user=basic.user,
+        password=basic.password,
+        auth_token=basic.auth_token,
+        nkey="" if secret.jwt else public_key(secret.seed),
+        jwt=secret.jwt,
+        sig=sig,
+    )

@@ -1,0 +1,163 @@
+"""Leafnode authentication and permission policy, compiled from the options."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from types import MappingProxyType
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.directory import (
+    AUTH_TIMEOUT_NS,
+    TLS_GRACE_NS,
+    AuthDirectory,
+    ListenerKind,
+    ListenerPolicy,
+    User,
+    UserKind,
+)
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.config.options.leafnodes import LeafnodesOptions, LeafUserOptions
+from services.shared.config.options.node import Options
+from services.shared.engine.handover import TimeoutOverrides
+from services.shared.engine.limits import peer_timeouts
+from services.shared.identity.permissions import Permissions, SubjectPermission
+
+JETSTREAM_SUBJECTS: Final = ("$JS.API.>", "$KV.>", "$OBJ.>")
+SYSTEM_JETSTREAM_SUBJECTS: Final = (*JETSTREAM_SUBJECTS, "$JSC.>", "$NRG.>")
+"""Subjects denied on a leafnode connection unless both sides share a JetStream domain."""
+
+_VERSION: Final = re.compile(r"v?(\d+)\.(\d+)\.(\d+)")
+
+
+class LeafPolicy(Struct, frozen=True, kw_only=True):
+    """Policy for leafnode connections. Anonymous leafnodes bind to `default_account`.
+
+    `ping_interval_ns` and `timeouts` apply to both accepted and solicited connections.
+    """
+
+    directory: AuthDirectory
+    default_account: str
+    auth_timeout_ns: int
+    min_version: str
+    isolate: bool
+    ping_interval_ns: int
+    timeouts: TimeoutOverrides
+    open_accounts: frozenset[str] = frozenset()
+    """Accounts with an empty `default_js_domain`: their JetStream subjects cross leafnode connections."""
+    offers_jetstream: bool = False
+    """Leafnodes in this server's domain may use its streams."""
+    extends_hub: bool = False
+    """Whether this server requests to extend a hub in the same JetStream domain."""
+
+    def blocked_subjects(self, account: str, *, is_system: bool) -> tuple[str, ...]:
+        """Return the JetStream subjects denied on this account's leafnode connections."""
+        if account in self.open_accounts:
+            return ()
+        return SYSTEM_JETSTREAM_SUBJECTS if is_system else JETSTREAM_SUBJECTS
+
+    def is_too_old(self, version: str) -> bool:
+        """Return whether `version` is below `min_version`. An unparsable version counts as too old."""
+        if not self.min_version:
+            return False
+        actual, minimum = _VERSION.match(version), _VERSION.match(self.min_version)
+        if actual is None or minimum is None:
+            return True
+        return tuple(map(int, actual.groups())) < tuple(map(int, minimum.groups()))
+
+
+def compile_leaf_policy(options: Options, leafnodes: LeafnodesOptions, directory: AuthDirectory) -> LeafPolicy:
+    """Compile the policy. Users in the `leafnodes` block, if any, replace the client users."""
+    open_accounts = frozenset(account for account, domain in options.default_js_domain.items() if not domain)
+    domain, has_jetstream = options.js_domain, options.jetstream is not None
+    is_declared = bool(domain.name) or domain.extension_hint == "will_extend"
+    may_extend = is_declared or (has_jetstream and options.cluster is not None)
+    return LeafPolicy(
+        open_accounts=open_accounts,
+        offers_jetstream=(is_declared or has_jetstream) and not open_accounts,
+        extends_hub=may_extend and domain.extension_hint != "no_extend" and not open_accounts,
+        directory=_with_leafnode_users(leafnodes, directory)
+        if leafnodes.users
+        else _with_client_users(leafnodes, directory),
+        default_account=leafnodes.account or GLOBAL_ACCOUNT,
+        auth_timeout_ns=leaf_auth_timeout_ns(leafnodes),
+        min_version=leafnodes.min_version,
+        isolate=leafnodes.isolate,
+        ping_interval_ns=options.ping_interval_ns,
+        timeouts=peer_timeouts(write_deadline_ns=leafnodes.write_deadline_ns, write_timeout=leafnodes.write_timeout),
+    )
+
+
+def leaf_auth_timeout_ns(leafnodes: LeafnodesOptions) -> int:
+    """Return how long a leafnode has to authenticate."""
+    default_ns = AUTH_TIMEOUT_NS if leafnodes.tls is None else leafnodes.tls.timeout_ns + TLS_GRACE_NS
+    return leafnodes.auth_timeout_ns or default_ns
+
+
+def _with_client_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
+    policy = replace(directory.listeners[ListenerKind.CLIENT], map_certificates=_maps_certificates(leafnodes))
+    return replace(directory, listeners=MappingProxyType({ListenerKind.LEAF: policy}))
+
+
+def _with_leafnode_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) -> AuthDirectory:
+    users = [_user(user) for user in leafnodes.users]
+    policy = ListenerPolicy(
+        auth_required=True,
+        auth_advertised=True,
+        auth_timeout_ns=AUTH_TIMEOUT_NS,
+        map_certificates=_maps_certificates(leafnodes),
+    )
+    return replace(
+        directory,
+        users=MappingProxyType({user.name: user for user in users if user.kind is UserKind.PASSWORD}),
+        nkeys=MappingProxyType({user.name: user for user in users if user.kind is UserKind.NKEY}),
+        names=(),
+        listeners=MappingProxyType({ListenerKind.LEAF: policy}),
+    )
+
+
+def _maps_certificates(leafnodes: LeafnodesOptions) -> bool:
+    return leafnodes.tls is not None and leafnodes.tls.verify_and_map
+
+
+def _user(user: LeafUserOptions) -> User:
+    return User(
+        kind=UserKind.NKEY if user.nkey else UserKind.PASSWORD,
+        name=user.nkey or user.user,
+        secret="" if user.nkey else user.password,
+        account=user.account or GLOBAL_ACCOUNT,
+        proxy_required=user.proxy_required,
+    )
+
+
+def build_leaf_permissions(
+    *,
+    incoming: SubjectPermission | None,
+    outgoing: SubjectPermission | None,
+    incoming_denied: Iterable[str],
+    outgoing_denied: Iterable[str],
+    responses: Permissions | None,
+) -> Permissions:
+    """Combine the rules for inbound (`publish`) and outbound (`subscribe`) messages on a leafnode connection."""
+    return Permissions(
+        publish=_add_denied(incoming, tuple(incoming_denied)),
+        subscribe=_add_denied(outgoing, tuple(outgoing_denied)),
+        responses=None if responses is None else responses.responses,
+    )
+
+
+def with_denied(permissions: Permissions, *, incoming: tuple[str, ...], outgoing: tuple[str, ...]) -> Permissions:
+    """Return `permissions` with additional denied subjects."""
+    return replace(
+        permissions,
+        publish=_add_denied(permissions.publish, incoming),
+        subscribe=_add_denied(permissions.subscribe, outgoing),
+    )
+
+
+def _add_denied(permission: SubjectPermission | None, denied: tuple[str, ...]) -> SubjectPermission:
+    base = permission or SubjectPermission()
+    return SubjectPermission(allow=base.allow, deny=tuple(dict.fromkeys((*base.deny, *denied))))

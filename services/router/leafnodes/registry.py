@@ -1,0 +1,142 @@
+"""Registry of established leafnode connections."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any, Protocol
+
+from msgspec import Struct
+
+from services.router.auth.directory import ConnectionType
+
+
+class LeafPeer(Struct, frozen=True, kw_only=True):
+    """A leafnode connection. `spoke` is true if the peer is the hub. `started_ns` is wall-clock time.
+
+    `remote_account` is the peer's name for the account, if it sent one. `compression` is the mode reported if the
+    connection is uncompressed. `version` is the leafnode's server version, and `tls` is (version, cipher suite).
+    """
+
+    cid: int
+    ip: str
+    port: int
+    name: str
+    server_id: str
+    cluster: str
+    account: str
+    remote_account: str
+    spoke: bool
+    solicited: bool
+    isolated: bool
+    started_ns: int
+    user: str = ""
+    websocket: bool = False
+    compression: str = "not supported"
+    version: str = ""
+    tls: tuple[str, str] = ("", "")
+
+    @property
+    def log_prefix(self) -> str:
+        return leaf_prefix(self.ip, self.port, self.cid, websocket=self.websocket)
+
+    @property
+    def remote_name(self) -> str:
+        """The peer's server name, falling back to its ID."""
+        return self.name or self.server_id
+
+    @property
+    def metadata(self) -> dict[str, Any]:
+        """Metadata for `connz`, in the same format as for clients. A hub's name and version are omitted."""
+        metadata: dict[str, Any] = build_leaf_metadata(
+            ip=self.ip, port=self.port, started_ns=self.started_ns, websocket=self.websocket, tls=self.tls
+        )
+        optional = {
+            "name": "" if self.solicited else self.name,
+            "version": "" if self.solicited else self.version,
+            "user": self.user,
+        }
+        return metadata | {"account": self.account} | {name: value for name, value in optional.items() if value}
+
+
+def build_leaf_metadata(
+    *, ip: str, port: int, started_ns: int, websocket: bool, tls: tuple[str, str]
+) -> dict[str, Any]:
+    """Build the metadata common to all leafnode connections."""
+    kind = ConnectionType.LEAFNODE_WS if websocket else ConnectionType.LEAFNODE
+    version, suite = tls
+    metadata: dict[str, Any] = {"ip": ip, "port": port, "start": started_ns, "type": kind.value}
+    return metadata | ({"tls_version": version, "tls_cipher": suite} if version else {})
+
+
+def encode_leaf_metadata(metadata: dict[str, Any]) -> bytes:
+    """Encode metadata as JSON for the closed connection ring."""
+    return json.dumps(metadata, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+class TlsSessionInfo(Protocol):
+    """An established TLS session."""
+
+    @property
+    def version(self) -> str | None:
+        """The TLS protocol version."""
+
+    @property
+    def cipher(self) -> str | None:
+        """The cipher suite."""
+
+
+def describe_tls(session: TlsSessionInfo | None) -> tuple[str, str]:
+    """Return the TLS version and cipher suite, or empty strings without TLS."""
+    return ("", "") if session is None else (session.version or "", session.cipher or "")
+
+
+def leaf_prefix(ip: str, port: int, cid: int, *, websocket: bool) -> str:
+    """Format the log prefix `ip:port - lid:n`, using `lid_ws` for WebSocket."""
+    return f"{f'[{ip}]' if ':' in ip else ip}:{port} - {'lid_ws' if websocket else 'lid'}:{cid}"
+
+
+class LeafRegistry:
+    """Established leafnode connections, keyed by connection ID."""
+
+    __slots__ = ("_peers",)
+
+    def __init__(self) -> None:
+        self._peers: dict[int, LeafPeer] = {}
+
+    def __iter__(self) -> Iterator[LeafPeer]:
+        return iter(tuple(self._peers.values()))
+
+    def __len__(self) -> int:
+        return len(self._peers)
+
+    def find(self, cid: int) -> LeafPeer | None:
+        return self._peers.get(cid)
+
+    def count(self, account: str) -> int:
+        """Return the number of leafnode connections in an account."""
+        return sum(peer.account == account for peer in self._peers.values())
+
+    def add(self, peer: LeafPeer) -> None:
+        self._peers[peer.cid] = peer
+
+    def remove(self, cid: int) -> LeafPeer | None:
+        """Remove and return a connection, if it is registered."""
+        return self._peers.pop(cid, None)
+
+    def find_duplicate(self, peer: LeafPeer) -> LeafPeer | None:
+        """Return an existing inbound connection from the same server for the same pair of accounts."""
+        for existing in self._peers.values():
+            same = (existing.name, existing.cluster, existing.account) == (peer.name, peer.cluster, peer.account)
+            if (
+                same
+                and not existing.solicited
+                and peer.remote_account
+                and existing.remote_account == peer.remote_account
+            ):
+                return existing
+        return None
+
+    def reaches_cluster(self, cluster: str, account: str) -> bool:
+        """Return whether the account already has a leafnode connection to `cluster`."""
+        return bool(cluster) and any(p.cluster == cluster and p.account == account for p in self._peers.values())

@@ -1,0 +1,318 @@
+"""Accept leafnode connections and maintain the connections to configured remotes."""
+
+from __future__ import annotations
+
+import socket
+
+import trio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.leafnodes.acceptor import LeafAcceptor, LeafListenerConfig
+from services.router.leafnodes.connect_handler import LeafConnectHandler
+from services.router.leafnodes.connector import HubConnection, RemoteConnector
+from services.router.leafnodes.credentials import Secret, build_credentials
+from services.router.leafnodes.outbound_handshake import LeafFailed
+from services.router.leafnodes.policy import LeafPolicy
+from services.router.leafnodes.protocol import (
+    HubInfo,
+    LocalServerInfo,
+    encode_connect,
+    encode_info_update,
+    parse_hub_info,
+)
+from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls, encode_leaf_metadata
+from services.router.listeners.accept import accept_loop
+from services.router.system.client_details import describe_leafnode, describe_pending_leafnode
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.cluster.routes.backoff import ErrorReporting
+from services.shared.cluster.routes.protocol import MalformedLineError
+from services.shared.config.options.leafnodes import RemoteOptions
+from services.shared.config.urls.leafnodes import LeafUrl
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.net.layered_stream import LayeredStream
+from services.shared.system.events import EventClient
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
+
+
+class RemotesConfig(Struct, frozen=True, kw_only=True):
+    """The configured remotes and their reconnect settings."""
+
+    reconnect_ns: int
+    reporting: ErrorReporting
+    remotes: tuple[RemoteOptions, ...]
+
+
+class LeafnodeConfig(Struct, frozen=True, kw_only=True):
+    """The compiled leafnode options, replaced on reload. `server` lists only this server's URLs."""
+
+    policy: LeafPolicy
+    server: LocalServerInfo
+    listener: LeafListenerConfig
+    remotes: RemotesConfig
+
+
+class LeafnodeService:
+    """The router's interface to all leafnode connections."""
+
+    def __init__(
+        self, config: LeafnodeConfig, *, engine: ForwardingEngine, connect_handler: LeafConnectHandler, log: Logger
+    ) -> None:
+        self.connect_handler = connect_handler
+        self.acceptor = LeafAcceptor(config=config.listener, connect_handler=connect_handler, engine=engine, log=log)
+        self._engine = engine
+        self._remotes = config.remotes
+        self._log = log
+        self._local_urls = connect_handler.server.urls
+        self._accepting = trio.CancelScope()
+        self._closed_events: dict[int, trio.Event] = {}
+        self._solicited: dict[int, RemoteConnector] = {}
+        self._nursery: trio.Nursery | None = None
+        self._connectors: dict[tuple[object, ...], RemoteConnector] = {}
+        self._last_errors: dict[int, str] = {}
+        self._missing_accounts: frozenset[str] = frozenset()
+
+    @property
+    def registry(self) -> LeafRegistry:
+        """The established leafnode connections."""
+        return self.connect_handler.registry
+
+    @property
+    def has_remotes(self) -> bool:
+        """Whether any remotes are configured."""
+        return bool(self._remotes.remotes)
+
+    async def accept(self, listener: socket.socket) -> None:
+        """Accept connections until `stop_accepting` is called."""
+        with listener, self._accepting:
+            async with trio.open_nursery() as nursery:
+
+                def on_connection(connection: socket.socket, ip: str, port: int) -> None:
+                    nursery.start_soon(self.acceptor.handle_connection, connection, ip, port)
+
+                await accept_loop(listener, on_connection, self._log)
+
+    async def dial(self) -> None:
+        """Maintain connections to all remotes, including those added by a reload, until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            self._sync_remotes()
+            await trio.sleep_forever()
+
+    def _sync_remotes(self) -> None:
+        """Disconnect removed remotes and connect new ones."""
+        remotes = [remote for remote in self._remotes.remotes if not remote.disabled and self._has_account(remote)]
+        desired = {remote.identity: remote for remote in remotes}
+        reconnect_s = self._remotes.reconnect_ns / 1e9
+        closing: list[trio.Event] = []
+        for identity, connector in tuple(self._connectors.items()):
+            remote = desired.get(identity)
+            if remote is not None and connector.can_reload(remote):
+                connector.reload(remote, reconnect_s=reconnect_s)
+                continue
+            del self._connectors[identity]
+            connector.stop()
+            for cid in [cid for cid, known in self._solicited.items() if known is connector]:
+                closing.append(self._closed_events[cid])
+                self._engine.close(cid, CloseReason.CLIENT_CLOSED)
+        for identity, remote in desired.items():
+            if identity not in self._connectors and self._nursery is not None:
+                connector = RemoteConnector(
+                    remote, host=self, reconnect_s=reconnect_s, should_report=self._should_report, log=self._log
+                )
+                self._connectors[identity] = connector
+                self._nursery.start_soon(self._run_connector, connector, tuple(closing))
+
+    def _has_account(self, remote: RemoteOptions) -> bool:
+        """Return whether the remote's account is loaded. This is checked again when the resolver adds accounts."""
+        known = (remote.account or GLOBAL_ACCOUNT) in self.connect_handler.directory.accounts
+        if not known and remote.account not in self._missing_accounts:
+            name = remote.account
+            self._log.error(f"Unable to lookup account {name} for solicited leafnode connection: account missing")
+        self._missing_accounts = (
+            self._missing_accounts - {remote.account} if known else self._missing_accounts | {remote.account}
+        )
+        return known
+
+    async def _run_connector(self, connector: RemoteConnector, closing: tuple[trio.Event, ...]) -> None:
+        """Run a connector once the old connections have closed; two connections to one cluster would look like a loop."""
+        for closed in closing:
+            await closed.wait()
+        await connector.run()
+
+    def stop_accepting(self) -> None:
+        self._accepting.cancel()
+
+    def reload(self, config: LeafnodeConfig) -> None:
+        """Apply a new configuration and close connections whose account was removed."""
+        self.connect_handler.server = replace(config.server, urls=self.connect_handler.server.urls)
+        self.connect_handler.reload(config.policy)
+        self.acceptor.config = config.listener
+        for peer in self.registry:
+            if peer.account not in config.policy.directory.accounts:
+                self._engine.close(peer.cid, CloseReason.MISSING_ACCOUNT)
+        self._remotes = config.remotes
+        self._sync_remotes()
+
+    def on_cluster_renamed(self) -> None:
+        """Close solicited connections so that they reconnect with the new cluster name."""
+        for cid in self._solicited:
+            self._engine.close(cid, CloseReason.CLUSTER_NAME_CONFLICT)
+
+    def update_urls(self, urls: tuple[str, ...]) -> None:
+        """Advertise the leafnode URLs of cluster peers to accepted leafnodes."""
+        connect_handler = self.connect_handler
+        server = replace(connect_handler.server, urls=tuple(dict.fromkeys((*self._local_urls, *urls))))
+        if server == connect_handler.server:
+            return
+        connect_handler.server = server
+        for peer in self.registry:
+            if not peer.solicited:
+                self._engine.send_to_peer(
+                    peer.cid, encode_info_update(server, cluster=connect_handler.cluster(), client_id=peer.cid)
+                )
+
+    def _should_report(self, attempt: int, connected: bool) -> bool:
+        return self._remotes.reporting.is_due(attempt, connected_before=connected)
+
+    async def handle_websocket(self, stream: LayeredStream, ip: str, port: int, *, ws_compressed: bool) -> None:
+        """Handle an inbound WebSocket leafnode. `ws_compressed` is true if the WebSocket compresses."""
+        await self.acceptor.handle_websocket(stream, ip, port, ws_compressed=ws_compressed)
+
+    # ConnectorHost implementation.
+
+    def build_connect(
+        self, remote: RemoteOptions, url: LeafUrl, hub: HubInfo, *, secret: Secret | None, compression: str
+    ) -> bytes:
+        """Encode the CONNECT for a hub. Raise ValueError for invalid credentials."""
+        return encode_connect(
+            self.connect_handler.server,
+            cluster=self.local_cluster(),
+            headers=self.connect_handler.directory.headers_supported,
+            is_hub=remote.hub,
+            deny_publish=remote.deny_imports,
+            isolate=remote.request_isolation,
+            remote_account=remote.account or GLOBAL_ACCOUNT,
+            compress_mode=compression,
+            credentials=build_credentials(url, secret, nonce=hub.nonce),
+            extends_jetstream=self.connect_handler.extends(remote, hub),
+        )
+
+    def local_cluster(self) -> str:
+        """Return this server's cluster name."""
+        return self.connect_handler.cluster()
+
+    def next_cid(self) -> int:
+        """Allocate a connection ID."""
+        return self._engine.next_cid()
+
+    def adopt(
+        self, connector: RemoteConnector, cid: int, connection: HubConnection, *, now_ns: int
+    ) -> trio.Event | LeafFailed:
+        """Hand a hub connection over to the engine.
+
+        Return an event that is set on close, or a failure if it is rejected.
+        """
+        remote, info = connector.remote, connection.established.info
+        peer = LeafPeer(
+            cid=cid,
+            ip=connection.ip,
+            port=connection.port,
+            name=info.server_name,
+            server_id=info.server_id,
+            cluster=info.cluster,
+            account=remote.account or GLOBAL_ACCOUNT,
+            remote_account=info.remote_account,
+            spoke=not remote.hub,
+            solicited=True,
+            isolated=remote.isolate,
+            started_ns=now_ns,
+            websocket=connection.websocket,
+            tls=describe_tls(connection.stream.tls),
+            compression=connection.established.compression,
+        )
+        failed = self.connect_handler.register_solicited(peer)
+        if failed is not None:
+            return failed
+        self._log.info(f"{peer.log_prefix} - Leafnode connection created for account: {peer.account} ")
+        closed = self._closed_events[cid] = trio.Event()
+        self._solicited[cid] = connector
+        handover = self.connect_handler.solicited_handover(peer, remote, info)
+        fd, layers = connection.stream.detach(connection.established.rest)
+        self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls, framing=layers.framing, s2=layers.s2)
+        self.connect_handler.on_connected(peer)
+        return closed
+
+    def pop_last_error(self, cid: int) -> str:
+        """Remove and return the last error on a solicited connection, from either side."""
+        return self._last_errors.pop(cid, "")
+
+    # Engine events.
+
+    def on_connect(self, cid: int, text: bytes) -> bool:
+        """Handle CONNECT. Return False if `cid` is not a leafnode connection."""
+        return self.connect_handler.handle_connect(cid, text)
+
+    def on_info(self, cid: int, text: bytes) -> bool:
+        """Handle INFO. Return False if `cid` is not a leafnode connection."""
+        if self.registry.find(cid) is None:
+            return False
+        connector = self._solicited.get(cid)
+        try:
+            if connector is not None:
+                info = parse_hub_info(text)
+                connector.update_urls(info)
+                if (
+                    info.shares_jetstream
+                    and self.connect_handler.policy.extends_hub
+                    and info.domain == self.connect_handler.server.domain
+                ):
+                    self.connect_handler.shared_domain.hub_offered(cid)
+        except MalformedLineError as error:
+            self._log.error(f"{self.log_prefix(cid)} - Error processing leafnode INFO: {error}")
+            self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
+            return True
+        self._engine.resume_peer(cid)
+        return True
+
+    def on_error(self, cid: int, text: bytes) -> None:
+        """Handle an -ERR from the peer."""
+        peer = self.registry.find(cid)
+        if peer is not None:
+            message = text.decode(errors="replace")
+            self._log.error(f"{peer.log_prefix} - Leafnode Error {message}")
+            if cid in self._solicited:
+                self._last_errors[cid] = message
+            self._engine.resume_peer(cid)
+
+    def client_info(self, cid: int) -> EventClient | None:
+        """Describe the peer for system events, or return None if it is not a leafnode."""
+        peer, pending = self.registry.find(cid), self.connect_handler.find_pending(cid)
+        if pending is not None:
+            return describe_pending_leafnode(pending)
+        return None if peer is None else describe_leafnode(peer)
+
+    def on_closed(self, cid: int, reason: CloseReason, detail: str) -> bytes | None:
+        """Handle a closed connection. Return its JSON metadata if it was a leafnode."""
+        pending, peer = self.connect_handler.remove(cid), self.registry.remove(cid)
+        known = pending or peer
+        if known is None:
+            return None
+        if detail:
+            self._log.error(f"{known.log_prefix} - {detail}")
+        closed = self._closed_events.pop(cid, None)
+        if closed is not None:
+            del self._solicited[cid]
+            self._last_errors.setdefault(cid, detail)
+            closed.set()
+        remote = f" - Remote: {peer.remote_name}" if peer is not None and peer.remote_name else ""
+        self._log.info(f"{known.log_prefix} - Leafnode connection closed: {reason.text}{remote}")
+        return encode_leaf_metadata(known.metadata)
+
+    def log_prefix(self, cid: int) -> str:
+        """Return the log prefix, or an empty string if `cid` is not a leafnode connection."""
+        known: LeafPeer | None = self.registry.find(cid)
+        if known is not None:
+            return known.log_prefix
+        pending = self.connect_handler.find_pending(cid)
+        return "" if pending is None else pending.log_prefix

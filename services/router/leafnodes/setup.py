@@ -1,0 +1,99 @@
+"""Build the leafnode components from the options."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from services.router.auth.directory import AuthDirectory
+from services.router.config.advertise import split_host_port
+from services.router.config.compiler import JETSTREAM_API_LEVEL, leafnode_urls, websocket_urls
+from services.router.connections.connect_handler import DeferAuth
+from services.router.leafnodes.acceptor import LeafListenerConfig
+from services.router.leafnodes.connect_handler import LeafConnectHandler
+from services.router.leafnodes.policy import compile_leaf_policy
+from services.router.leafnodes.protocol import LocalServerInfo
+from services.router.leafnodes.registry import LeafRegistry
+from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService, RemotesConfig
+from services.router.listeners.config import compile_leafnode_tls
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.cluster.routes.backoff import ErrorReporting
+from services.shared.config.options.leafnodes import LeafnodesOptions
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
+from services.shared.telemetry.log import Logger
+from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
+
+
+def build_leafnode_service(
+    plan: RolePlan,
+    config: LeafnodeConfig,
+    *,
+    engine: ForwardingEngine,
+    numbers: AccountNumbers,
+    cluster: Callable[[], str],
+    defer_auth: DeferAuth,
+    log: Logger,
+) -> LeafnodeService:
+    """Create the leafnode service and its CONNECT handler."""
+    # A server with remotes needs a cluster name even if it is not clustered.
+    fallback = plan.identity.server_name or plan.identity.server_id
+
+    def local_cluster() -> str:
+        return cluster() or (fallback if service.has_remotes else "")
+
+    connect_handler = LeafConnectHandler(
+        engine=engine,
+        policy=config.policy,
+        server=config.server,
+        numbers=numbers,
+        registry=LeafRegistry(),
+        cluster=local_cluster,
+        defer_auth=defer_auth,
+        log=log,
+    )
+    service = LeafnodeService(config, engine=engine, connect_handler=connect_handler, log=log)
+    return service
+
+
+def compile_leafnode_config(plan: RolePlan, options: Options, directory: AuthDirectory) -> LeafnodeConfig:
+    """Compile the leafnode options. Raise ValueError if the TLS files cannot be loaded."""
+    leafnodes = options.leafnodes or LeafnodesOptions()
+    return LeafnodeConfig(
+        policy=compile_leaf_policy(options, leafnodes, directory),
+        server=_local_server(plan, options, leafnodes),
+        listener=LeafListenerConfig(
+            tls=None if leafnodes.tls is None else compile_leafnode_tls(leafnodes.tls),
+            compression=leafnodes.compression,
+        ),
+        remotes=RemotesConfig(
+            reconnect_ns=leafnodes.reconnect_ns,
+            reporting=ErrorReporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports),
+            remotes=leafnodes.remotes,
+        ),
+    )
+
+
+def _local_server(plan: RolePlan, options: Options, leafnodes: LeafnodesOptions) -> LocalServerInfo:
+    identity = plan.identity
+    host, port = leafnodes.host, plan.ports.get(LEAF_LISTENER, leafnodes.port)
+    if leafnodes.advertise:
+        host, port = split_host_port(leafnodes.advertise, default_port=port)
+    return LocalServerInfo(
+        server_id=identity.server_id,
+        server_name=identity.server_name or identity.server_id,
+        version=COMPATIBLE_RELEASE,
+        go=f"{PRODUCT} {PRODUCT_VERSION}",
+        git_commit=plan.git_commit,
+        host=host,
+        port=port,
+        headers=not options.no_header_support,
+        max_payload_bytes=options.max_payload_bytes,
+        api_level=JETSTREAM_API_LEVEL,
+        urls=leafnode_urls(options, plan.ports),
+        ws_urls=websocket_urls(options, plan.ports),
+        tls_required=leafnodes.tls is not None,
+        tls_verify=leafnodes.tls is not None and (leafnodes.tls.verify or leafnodes.tls.verify_and_map),
+        jetstream=options.jetstream is not None,
+        domain=options.js_domain.name,
+    )

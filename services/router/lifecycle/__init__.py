@@ -1,0 +1,1 @@
+"""Reload, lame duck mode and shutdown."""

@@ -1,0 +1,197 @@
+"""Apply a reloaded configuration to existing connections."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from typing import Any, assert_never
+
+from msgspec.structs import replace
+
+from services.router.accounts.imports import NO_IMPORTS, install_imports
+from services.router.accounts.permissions import PermissionCache
+from services.router.auth.authenticate import effective_limits
+from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
+from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
+from services.router.auth.result import Authorized, UserIdentity
+from services.router.connections.connect_handler import ConnectHandler, RouterConfig
+from services.router.connections.metadata import client_from_metadata, log_prefix_from_metadata, update_metadata
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.limits import payload_limit, subscription_limit
+from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.engine.views import ConnectionView
+from services.shared.telemetry.log import Logger
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+
+class Reloader:
+    """Performs one reload. `sample`, like `random.sample`, selects the connections to close when over the limit."""
+
+    __slots__ = ("_before", "_connect_handler", "_engine", "_log", "_numbers", "_permission_cache", "_sample")
+
+    def __init__(
+        self,
+        *,
+        engine: ForwardingEngine,
+        connect_handler: ConnectHandler,
+        numbers: AccountNumbers,
+        sample: Callable[[Sequence[ConnectionView], int], Sequence[ConnectionView]],
+        log: Logger,
+    ) -> None:
+        self._sample = sample
+        self._engine = engine
+        self._connect_handler = connect_handler
+        self._numbers = numbers
+        self._log = log
+        self._before = connect_handler.config
+        self._permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+
+    def apply(self, config: RouterConfig) -> None:
+        """Apply `config` to new and existing connections."""
+        before = self._before = self._connect_handler.config
+        for name in config.directory.accounts:
+            self._engine.install_account(self._numbers.number(name), config.mappings.get(name))
+        self._connect_handler.replace_config(config, self._permission_cache)
+        views = [view for view in self._engine.views.connections(self._affected_clients(config)) if view.metadata]
+        remaining = [view for view in views if self._recheck(view, before=before.directory, after=config.directory)]
+        # Install imports last, so that the client info they share is already up to date.
+        install_imports(
+            self._engine, self._numbers, server_name=config.server_name, before=before.imports, after=config.imports
+        )
+        self._close_surplus(remaining, config.max_connections)
+
+    def _affected_clients(self, config: RouterConfig) -> Sequence[int] | None:
+        """Return the IDs of the clients to reauthorize, or None for all of them.
+
+        This keeps the resolver's single-account updates cheap.
+        """
+        old, new = self._before, config
+        old_accounts, new_accounts = old.directory.accounts, new.directory.accounts
+        if replace(old.directory, accounts=new_accounts) != new.directory or old.max_connections != new.max_connections:
+            return None
+        changed = [
+            name
+            for name in old_accounts.keys() | new_accounts.keys()
+            if old_accounts.get(name) != new_accounts.get(name) or old.imports.get(name) != new.imports.get(name)
+        ]
+        return [cid for name in changed for cid in self._engine.views.client_ids(self._numbers.number(name))]
+
+    def _recheck(self, view: ConnectionView, *, before: AuthDirectory, after: AuthDirectory) -> bool:
+        """Reauthorize one connection. Return False if it was closed."""
+        metadata = json.loads(view.metadata)
+        if metadata.get("kind") == UserKind.JWT.value:
+            # Lazy import: only needed in operator mode.
+            from services.router.auth.jwt_recheck import recheck_jwt_user
+
+            jwt_outcome = recheck_jwt_user(metadata, before=before, after=after, now_ns=self._connect_handler.wall_ns())
+            if not isinstance(jwt_outcome, Close):
+                self._update_client_info(view.cid, metadata, account=metadata["account"], user=metadata["username"])
+            return self._apply_outcome(view, metadata, jwt_outcome)
+        authorized = _restore_authorization(metadata, before)
+        if authorized is None:
+            self._engine.close(view.cid, CloseReason.CLIENT_CLOSED)
+            return False
+        outcome = recheck(authorized, after)
+        if not isinstance(outcome, Close):
+            current = outcome.authorized if isinstance(outcome, ReplacePermissions) else authorized
+            self._update_client_info(view.cid, metadata, account=current.account.name, user=current.identity.user_id)
+        return self._apply_outcome(view, metadata, outcome)
+
+    def _apply_outcome(self, view: ConnectionView, metadata: dict[str, Any], outcome: RecheckResult) -> bool:
+        """Apply a recheck result. Return False if the connection was closed."""
+        match outcome:
+            case Keep():
+                return True
+            case ReplacePermissions(authorized=new):
+                self._update_authorization(view.cid, metadata, new)
+                return True
+            case Close(err_text=text, close_reason=reason, log_text=log_text, debug_text=debug_text):
+                if debug_text:
+                    self._log.debug(f"{log_prefix_from_metadata(view.cid, metadata)} - {debug_text}")
+                if log_text:
+                    self._log.error(f"{log_prefix_from_metadata(view.cid, metadata)} - {log_text}")
+                self._engine.close(view.cid, reason, text)
+                return False
+            case _:
+                assert_never(outcome)
+
+    def _update_client_info(self, cid: int, metadata: dict[str, Any], *, account: str, user: str) -> None:
+        """Set or clear the client info shared with service imports."""
+        shared = [
+            config.imports.get(account, NO_IMPORTS).shares for config in (self._before, self._connect_handler.config)
+        ]
+        if any(shared):
+            self._engine.set_client_info(
+                cid,
+                self._connect_handler.config.client_info(
+                    client_from_metadata(cid, metadata), account=account, user=user
+                ),
+            )
+
+    def _update_authorization(self, cid: int, metadata: dict[str, Any], authorized: Authorized) -> None:
+        self._engine.set_limits(
+            cid,
+            payload_max=payload_limit(authorized.limits.max_payload_bytes),
+            subs_max=subscription_limit(authorized.limits.max_subscriptions),
+        )
+        self._engine.set_metadata(cid, update_metadata(metadata, authorized))
+        if self._connect_handler.expiries is not None:
+            self._connect_handler.expiries.schedule(cid, authorized)
+        for removed in self._engine.set_permissions(cid, self._permission_cache.get(authorized.permissions)):
+            user = metadata.get("user", "")
+            self._log.info(
+                f'{log_prefix_from_metadata(cid, metadata)} - Removed sub {removed} for User "{user}" - not authorized'
+            )
+
+    def _close_surplus(self, views: list[ConnectionView], allowed: int) -> None:
+        surplus = len(views) - allowed
+        if surplus <= 0:
+            return
+        for view in self._sample(views, surplus):
+            self._engine.close(view.cid, CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, errors.MAXIMUM_CONNECTIONS_EXCEEDED)
+        self._log.info(f"Closed {surplus} connections to fall within max_connections")
+
+
+def _restore_authorization(metadata: dict[str, Any], directory: AuthDirectory) -> Authorized | None:
+    """Rebuild a connection's authorization from its metadata and the old directory; None if its account or user is
+    missing.
+    """
+    account = directory.accounts.get(metadata["account"])
+    if account is None:
+        return None
+    listener = ListenerKind(metadata["listener"])
+    user: User | None = None
+    user_kind = metadata.get("kind", "")
+    if user_kind:
+        user = _find_user(UserKind(user_kind), metadata.get("username", ""), directory, listener)
+        if user is None:
+            return None
+    kind, _, name = metadata.get("identity", "").partition(":")
+    identity = UserIdentity(
+        nkey=name if kind == "nkey" else "", user=name if kind == "user" else "", token=kind == "token"
+    )
+    return Authorized(
+        account=account,
+        identity=identity,
+        user=user,
+        limits=effective_limits(account, directory),
+        listener=listener,
+        connection_type=ConnectionType(metadata["type"]),
+        proxy_key=metadata.get("proxy", ""),
+    )
+
+
+def _find_user(kind: UserKind, name: str, directory: AuthDirectory, listener: ListenerKind) -> User | None:
+    match kind:
+        case UserKind.PASSWORD:
+            return directory.users.get(name)
+        case UserKind.NKEY:
+            return directory.nkeys.get(name)
+        case UserKind.SINGLE | UserKind.TOKEN:
+            return directory.listeners[listener].single
+        case UserKind.JWT:
+            return None
+        case _:
+            assert_never(kind)

@@ -1,0 +1,1 @@
+"""Accepting connections: PROXY protocol, TLS and INFO."""

@@ -1,0 +1,129 @@
+"""Client and WebSocket listeners.
+
+The engine accepts plain connections; the control plane accepts those that need a handshake.
+
+Both accept on duplicated descriptors while the original socket stays open, so a reload can turn TLS on or off.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, TypeAlias
+
+import trio
+
+from services.router.auth.directory import ListenerKind
+from services.router.config.compiler import engine_accepts_clients
+from services.router.connections.connect_handler import ConnectHandler
+from services.router.listeners.accept import accept_loop
+from services.router.listeners.client_setup import ClientSetup
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.net.listeners import start_listening
+from services.shared.telemetry.log import Logger
+
+if TYPE_CHECKING:
+    from services.router.listeners.handshaker import Handshaker
+
+    Handshakers: TypeAlias = Mapping[ListenerKind, Handshaker | None]
+
+
+class ClientListeners:
+    """Opens, reconfigures and closes the listeners. Handshake tasks run in `nursery`."""
+
+    __slots__ = (
+        "_accept_scopes",
+        "_connect_handler",
+        "_engine",
+        "_engine_listeners",
+        "_log",
+        "_nursery",
+        "_setup",
+        "_sockets",
+    )
+
+    def __init__(
+        self,
+        sockets: Mapping[ListenerKind, int],
+        *,
+        engine: ForwardingEngine,
+        connect_handler: ConnectHandler,
+        setup: ClientSetup,
+        log: Logger,
+        nursery: trio.Nursery,
+    ) -> None:
+        self._sockets = dict(sockets)
+        self._engine = engine
+        self._connect_handler = connect_handler
+        self._setup = setup
+        self._log = log
+        self._nursery = nursery
+        self._accept_scopes: list[trio.CancelScope] = []
+        self._engine_listeners: list[ListenerKind] = []
+
+    def listen(self) -> None:
+        """Start listening on all sockets, including those that were only bound so far. May raise OSError."""
+        for fd in self._sockets.values():
+            start_listening(fd)
+
+    def prepare(self, options: Options) -> Handshakers:
+        """Build the handshakers and load certificates without applying anything. Raise ValueError on failure."""
+        handshakers: dict[ListenerKind, Handshaker | None] = {}
+        for listener in self._sockets:
+            if listener is ListenerKind.CLIENT and engine_accepts_clients(options):
+                handshakers[listener] = None
+                continue
+            # Lazy import: not needed for plain listeners.
+            from services.router.listeners.config import compile_listener_config
+            from services.router.listeners.handshaker import Handshaker
+
+            config = compile_listener_config(options, listener)
+            handshakers[listener] = Handshaker(config=config, setup=self._setup, log=self._log)
+        return handshakers
+
+    def apply(self, handshakers: Handshakers) -> None:
+        """Use the prepared handshakers for new connections."""
+        self._stop_accepting()
+        for listener, fd in self._sockets.items():
+            handshaker = handshakers.get(listener)
+            if handshaker is None:
+                self._engine.add_listener(os.dup(fd), self._connect_handler.engine_listener(listener))
+                self._engine_listeners.append(listener)
+            else:
+                scope = trio.CancelScope()
+                self._accept_scopes.append(scope)
+                self._nursery.start_soon(self._accept, os.dup(fd), handshaker, scope)
+
+    def refresh(self) -> None:
+        """Update the INFO that the engine sends to new connections."""
+        for listener in self._engine_listeners:
+            self._engine.update_listener(self._connect_handler.engine_listener(listener))
+
+    def close(self) -> None:
+        """Stop accepting connections. Handshakes in progress may finish."""
+        self._stop_accepting()
+        for fd in self._sockets.values():
+            os.close(fd)
+        self._sockets.clear()
+
+    def _stop_accepting(self) -> None:
+        self._engine.close_listeners()
+        self._engine_listeners.clear()
+        for scope in self._accept_scopes:
+            scope.cancel()
+        self._accept_scopes.clear()
+
+    async def _accept(self, fd: int, handshaker: Handshaker, scope: trio.CancelScope) -> None:
+        def on_connection(connection: socket.socket, ip: str, port: int) -> None:
+            self._nursery.start_soon(handshaker.handle_connection, connection, ip, port)
+
+        with socket.socket(fileno=fd) as sock, scope:
+            async with trio.open_nursery() as nursery:
+                tls = handshaker.config.tls
+                if tls is not None and tls.rate is not None:
+                    from services.router.listeners.tls_rate_log import report_rejected
+
+                    nursery.start_soon(report_rejected, tls.rate, self._log)
+                await accept_loop(sock, on_connection, self._log)

@@ -1,0 +1,173 @@
+"""Client setup between accept and handover to the engine.
+
+Only connections that need a TLS, PROXY or WebSocket handshake take this path. The engine accepts plain connections
+itself (ADR-0003).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, Protocol
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.directory import ListenerKind
+from services.router.auth.nonces import encode_nonce
+from services.router.connections.closed_ring import ClosedConnection, ClosedRing
+from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, encode_pending_metadata
+from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.layers import TlsSession, WebsocketParams, WebsocketSession
+from services.shared.identity.certificates import PeerCertificate
+from services.shared.telemetry.log import Logger
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+if TYPE_CHECKING:
+    from services.shared.net.layered_stream import LayeredStream
+
+
+class TransportLayers(Struct, frozen=True, kw_only=True):
+    """The TLS and WebSocket state negotiated before handover."""
+
+    websocket: WebsocketParams | None = None
+    tls: TlsSession | None = None
+    certificate: PeerCertificate | None = None
+    tls_version: str = ""
+    tls_cipher: str = ""
+    tls_first: bool = False
+    cookies: CookieCredentials = NO_CREDENTIALS
+    client_ip: str = ""
+
+
+PLAIN: Final = TransportLayers()
+
+
+class Detachable(Protocol):
+    """A socket that can release its file descriptor."""
+
+    def detach(self) -> int:
+        """Return the file descriptor and give up ownership of it."""
+
+
+class LeafWebsocketHandler(Protocol):
+    """Accepts leafnodes that connect to the WebSocket listener."""
+
+    async def handle_websocket(self, stream: LayeredStream, ip: str, port: int, *, ws_compressed: bool) -> None:
+        """Handle an inbound WebSocket leafnode. `ws_compressed` is true if the WebSocket compresses."""
+
+
+class ClientSetup:
+    """Prepares clients and hands them over to the engine.
+
+    `leafnodes` is set if leafnodes are enabled. `on_handshake_failed` is called for clients that close before handover.
+    """
+
+    __slots__ = ("_connect_handler", "_engine", "_log", "_ring", "leafnodes", "on_handshake_failed")
+
+    def __init__(
+        self, *, engine: ForwardingEngine, connect_handler: ConnectHandler, ring: ClosedRing, log: Logger
+    ) -> None:
+        self.leafnodes: LeafWebsocketHandler | None = None
+        self.on_handshake_failed: Callable[[ClosedConnection], None] = lambda closed: None
+        self._ring = ring
+        self._engine = engine
+        self._connect_handler = connect_handler
+        self._log = log
+
+    def create_client(
+        self, listener: ListenerKind, ip: str, port: int, *, entropy: bytes, now_ns: int
+    ) -> PendingClient:
+        """Assign a connection ID and, if required, derive a nonce from `entropy`. `now_ns` is wall-clock time."""
+        nonce = encode_nonce(entropy) if self._connect_handler.config.directory.nonce_required else b""
+        client = PendingClient(
+            cid=self._engine.next_cid(),
+            listener=listener,
+            connection_type=CONNECTION_TYPES[listener],
+            ip=ip,
+            port=port,
+            nonce=nonce,
+            started_ns=now_ns,
+        )
+        if self._log.debug_enabled:
+            self._log.debug(f"{client.log_prefix} - Client connection created")
+        return client
+
+    def tls_layers(self, session: TlsSession, listener: ListenerKind) -> TransportLayers:
+        """Extract the peer's details from an established TLS session."""
+        certificate = None
+        der = session.peer_certificate_der
+        if der is not None and self._connect_handler.config.directory.listeners[listener].map_certificates:
+            # Lazy import: the X.509 library is large and only needed with `verify_and_map`.
+            from services.shared.identity.certificates import parse_certificate
+
+            certificate = parse_certificate(der)
+        return TransportLayers(
+            tls=session, certificate=certificate, tls_version=session.version or "", tls_cipher=session.cipher or ""
+        )
+
+    def apply_layers(self, client: PendingClient, layers: TransportLayers) -> PendingClient:
+        """Return the client updated with its TLS and WebSocket details."""
+        return replace(
+            client,
+            ip=layers.client_ip or client.ip,
+            certificate=layers.certificate,
+            tls_version=layers.tls_version,
+            tls_cipher=layers.tls_cipher,
+            tls_first=layers.tls_first,
+            cookies=layers.cookies,
+        )
+
+    def initial_info(self, client: PendingClient) -> bytes:
+        """Encode the client's first INFO."""
+        template = self._connect_handler.config.templates[client.listener]
+        return template.initial(
+            client_id=client.cid, client_ip=client.ip, nonce=client.nonce, inside_tls=client.tls_first
+        )
+
+    def record_failure(self, client: PendingClient, reason: CloseReason, *, now_ns: int) -> None:
+        """Count and record a client that closed before handover. `now_ns` is wall-clock time."""
+        self._log.debug(f"{client.log_prefix} - Client connection closed: {reason.text}")
+        closed = ClosedConnection(
+            cid=client.cid,
+            account=None,
+            reason=reason,
+            stopped_ns=now_ns,
+            metadata=encode_pending_metadata(client),
+            subscriptions=[],
+        )
+        self._ring.add_handshake_failure(closed)
+        self.on_handshake_failed(closed)
+
+    async def hand_over_leaf(self, stream: LayeredStream, client: PendingClient, websocket: WebsocketParams) -> None:
+        """Pass an upgraded WebSocket connection to the leafnode service."""
+        assert self.leafnodes is not None, "leafnode upgrade accepted while leafnodes are disabled"
+        stream.start_websocket(WebsocketSession(websocket.native_options))
+        await self.leafnodes.handle_websocket(stream, client.ip, client.port, ws_compressed=websocket.compress)
+
+    def hand_over(
+        self,
+        connection: Detachable,
+        client: PendingClient,
+        *,
+        info_line: bytes,
+        received: bytes = b"",
+        layers: TransportLayers = PLAIN,
+    ) -> None:
+        """Hand the connection over to the engine, and close it with -ERR if it exceeds `max_connections`."""
+        handover = self._connect_handler.register(client)
+        self._engine.adopt(
+            connection.detach(),
+            handover,
+            initial_output=info_line,
+            received=received,
+            websocket=layers.websocket,
+            tls=layers.tls,
+        )
+        if self._engine.totals()["connections"] > self._connect_handler.config.max_connections:
+            self._log.error(f"{client.log_prefix} - maximum connections exceeded")
+            self._engine.close(
+                client.cid, CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, errors.MAXIMUM_CONNECTIONS_EXCEEDED
+            )

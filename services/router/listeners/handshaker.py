@@ -1,0 +1,169 @@
+"""TLS, PROXY protocol and WebSocket handshakes for accepted connections.
+
+Each connection gets a task, bounded by timeouts, that either hands it over to the engine or closes it.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from typing import Final
+
+import trio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.auth.directory import ListenerKind
+from services.router.auth.nonces import NONCE_ENTROPY_BYTES
+from services.router.connections.metadata import PendingClient
+from services.router.listeners.client_setup import PLAIN, ClientSetup
+from services.router.listeners.proxy_handshake import receive_proxy_header
+from services.router.listeners.proxy_protocol import ProxyHeaderError
+from services.router.listeners.tls_handshake import (
+    HandshakeFailed,
+    Plaintext,
+    TlsEstablished,
+    TlsListenerConfig,
+    negotiate_tls,
+)
+from services.router.websocket.handshake import upgrade
+from services.router.websocket.upgrade import UpgradeAccepted, UpgradeKind, UpgradeRules
+from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketParams
+from services.shared.identity.errors import CertificateError
+from services.shared.net.tls import SecureStream, TlsError
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
+
+BROWSER_FRAME_BYTES: Final = 4096
+"""Maximum size of a frame sent to a browser."""
+
+
+class ListenerConfig(Struct, frozen=True, kw_only=True):
+    """A listener's handshake settings. `upgrade` is set for WebSocket; `proxied` enables the PROXY protocol."""
+
+    listener: ListenerKind
+    tls: TlsListenerConfig | None
+    upgrade: UpgradeRules | None
+    max_payload_bytes: int
+    proxied: bool = False
+
+
+class Handshaker:
+    """Runs the handshakes for one listener. A reload affects only later connections."""
+
+    __slots__ = ("_log", "_setup", "config")
+
+    def __init__(self, *, config: ListenerConfig, setup: ClientSetup, log: Logger) -> None:
+        self.config = config
+        self._setup = setup
+        self._log = log
+
+    async def handle_connection(self, connection: socket.socket, ip: str, port: int) -> None:
+        """Run the handshakes, then hand the connection over to the engine or close it."""
+        with connection:
+            try:
+                if self.config.upgrade is None:
+                    await self._handle_client(connection, ip, port)
+                else:
+                    await self._handle_websocket(connection, self.config.upgrade, ip, port)
+            except (OSError, TlsError) as error:
+                self._log.debug(f"{ip}:{port} - Connection lost during handshake: {error}")
+            except CertificateError as error:
+                self._log.error(f"{ip}:{port} - TLS handshake error: {error}")
+
+    async def _handle_client(self, connection: socket.socket, ip: str, port: int) -> None:
+        client = self._create_client(ip, port)
+        # Omit `client_ip`: the real address is unknown until the PROXY header arrives.
+        info_line = self._setup.initial_info(replace(client, ip="") if self.config.proxied else client)
+        try:
+            result = await self._negotiate(connection, client, info_line)
+        except ProxyHeaderError as error:
+            self._log.warn(f"Error reading PROXY protocol header from {ip}:{port}: {error}")
+            self._setup.record_failure(client, CloseReason.PROTOCOL_VIOLATION, now_ns=time.time_ns())
+            return
+        if result is None:
+            return
+        if result.source is not None:
+            client = replace(client, ip=result.source.ip, port=result.source.port)
+        if isinstance(result, Plaintext):
+            self._setup.hand_over(connection, client, info_line=b"", received=result.received)
+            return
+        layers = replace(self._setup.tls_layers(result.session, client.listener), tls_first=not result.info_sent)
+        client = self._setup.apply_layers(client, layers)
+        if self._log.debug_enabled:
+            self._log.debug(f"{client.log_prefix} - TLS handshake complete")
+            version, suite = client.tls_version, client.tls_cipher
+            self._log.debug(f"{client.log_prefix} - TLS version {version}, cipher suite {suite}")
+        unsent_info = b"" if result.info_sent else self._setup.initial_info(client)
+        self._setup.hand_over(connection, client, info_line=unsent_info, layers=layers)
+
+    async def _negotiate(
+        self, connection: socket.socket, client: PendingClient, info_line: bytes
+    ) -> TlsEstablished | Plaintext | None:
+        if self.config.tls is not None:
+            return await self._negotiate_tls(connection, client, info_line)
+        header = await receive_proxy_header(trio.socket.from_stdlib_socket(connection), info_line=info_line)
+        return Plaintext(received=header.rest, source=header.source)
+
+    async def _handle_websocket(self, connection: socket.socket, rules: UpgradeRules, ip: str, port: int) -> None:
+        client = self._create_client(ip, port)
+        layers, session = PLAIN, None
+        if self.config.tls is not None:
+            secured = await self._negotiate_tls(connection, client, b"")
+            if not isinstance(secured, TlsEstablished):
+                return
+            session = secured.session
+            layers = self._setup.tls_layers(session, client.listener)
+        stream = trio.socket.from_stdlib_socket(connection)
+        outcome = await upgrade(stream if session is None else SecureStream(stream, session), rules)
+        if isinstance(outcome, str):
+            self._log.error(f"{client.log_prefix} - websocket handshake error: {outcome}")
+            return
+        websocket = _websocket_layer(outcome, max_payload_bytes=self.config.max_payload_bytes)
+        layers = replace(layers, websocket=websocket, cookies=outcome.cookies, client_ip=outcome.client_ip)
+        client = self._setup.apply_layers(client, layers)
+        if outcome.kind is UpgradeKind.LEAFNODE:
+            # Lazy import: only needed for leafnodes over WebSocket.
+            from services.shared.net.layered_stream import LayeredStream
+
+            await self._setup.hand_over_leaf(LayeredStream(stream, tls=session), client, websocket)
+            return
+        info_line = self._setup.initial_info(client)
+        self._setup.hand_over(connection, client, info_line=info_line, layers=layers)
+
+    def _create_client(self, ip: str, port: int) -> PendingClient:
+        return self._setup.create_client(
+            self.config.listener, ip, port, entropy=os.urandom(NONCE_ENTROPY_BYTES), now_ns=time.time_ns()
+        )
+
+    async def _negotiate_tls(
+        self, connection: socket.socket, client: PendingClient, info_line: bytes
+    ) -> TlsEstablished | Plaintext | None:
+        assert self.config.tls is not None
+
+        def on_start() -> None:
+            if client.listener is ListenerKind.CLIENT:
+                self._log.debug(f"{client.log_prefix} - Starting TLS client connection handshake")
+
+        result = await negotiate_tls(
+            connection, self.config.tls, info_line=info_line, now_ns=time.monotonic_ns, on_start=on_start
+        )
+        if isinstance(result, HandshakeFailed):
+            if result.text:
+                write = self._log.error if result.level == "ERR" else self._log.debug
+                write(f"{client.log_prefix} - {result.text}")
+            if client.listener is ListenerKind.CLIENT:
+                self._setup.record_failure(client, result.reason, now_ns=time.time_ns())
+            return None
+        return result
+
+
+def _websocket_layer(accepted: UpgradeAccepted, *, max_payload_bytes: int) -> WebsocketParams:
+    return WebsocketParams(
+        compress=accepted.compress,
+        masked_input=not accepted.no_masking,
+        frame_bytes_max=BROWSER_FRAME_BYTES if accepted.browser else None,
+        fragment_compressed=accepted.fragment_compressed,
+        message_bytes_max=LEAF_MESSAGE_BYTES_MAX if accepted.kind is UpgradeKind.LEAFNODE else max_payload_bytes,
+    )

@@ -1,0 +1,156 @@
+"""Send INFO and run the server-side TLS handshake, in the configured order and with timeouts.
+
+The caller keeps ownership of the socket.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from typing import Final, TypeAlias, assert_never
+
+import trio
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.listeners.proxy_handshake import receive_proxy_header
+from services.router.listeners.proxy_protocol import SourceAddress
+from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
+from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
+from services.shared.net.tls import (
+    READ_BYTES,
+    ByteStream,
+    TlsHandshakeError,
+    TlsServer,
+    TlsSession,
+    send_all,
+    tls_handshake,
+)
+from services.shared.telemetry.log import Level
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+TIMEOUT_TEXT: Final = "TLS handshake timeout"
+
+
+class TlsListenerConfig(Struct, frozen=True, kw_only=True):
+    """A listener's TLS settings. `rate` is None unless `connection_rate_limit` is set."""
+
+    server: TlsServer
+    mode: TlsMode
+    timeout_ns: int
+    rate: HandshakeRateLimiter | None = None
+
+
+class TlsEstablished(Struct, frozen=True, kw_only=True):
+    """The handshake succeeded. Unless `info_sent`, the caller must still send INFO over TLS.
+
+    `source` is the client address from the PROXY header, if any.
+    """
+
+    session: TlsSession
+    info_sent: bool
+    source: SourceAddress | None = None
+
+
+class Plaintext(Struct, frozen=True, kw_only=True):
+    """The client continues without TLS. `received` holds the bytes read after INFO was sent."""
+
+    received: bytes
+    source: SourceAddress | None = None
+
+
+class HandshakeFailed(Struct, frozen=True, kw_only=True):
+    """The caller must close the connection and log `text`, which is empty for failures reported in aggregate."""
+
+    reason: CloseReason
+    text: str
+    level: Level
+
+
+HandshakeResult: TypeAlias = TlsEstablished | Plaintext | HandshakeFailed
+
+
+async def negotiate_tls(
+    connection: socket.socket,
+    config: TlsListenerConfig,
+    *,
+    info_line: bytes,
+    now_ns: Callable[[], int],
+    on_start: Callable[[], None],
+) -> HandshakeResult:
+    """Run the INFO and TLS exchange on a new connection.
+
+    `now_ns` is the rate limiter's clock. `on_start` is called when the handshake starts. Socket errors are returned as
+    `HandshakeFailed`, except while reading a PROXY header, when OSError and ProxyHeaderError propagate.
+    """
+    stream = trio.socket.from_stdlib_socket(connection)
+    timeout_s = config.timeout_ns / 1e9
+    progress, source = Progress(), None
+    while True:
+        match next_step(config.mode, progress):
+            case Step.SEND_INFO:
+                if not await _try_send(stream, info_line, timeout_s=timeout_s):
+                    return _failure("EOF")
+                progress = replace(progress, info_sent=True)
+            case Step.AWAIT_CLIENT_HELLO:
+                received = await _receive_first_bytes(stream, timeout_s=(config.mode.handshake_first_ns or 0) / 1e9)
+                progress = replace(progress, waited_for_hello=True, received=received)
+            case Step.AWAIT_CHOICE:
+                received = await _receive_first_bytes(stream, timeout_s=timeout_s)
+                progress = replace(progress, waited_for_choice=True, received=received)
+            case Step.READ_PROXY_HEADER:
+                header = await receive_proxy_header(stream, received=progress.received)
+                progress, source = replace(progress, proxy_header_read=True, received=header.rest), header.source
+            case Step.PLAINTEXT:
+                return Plaintext(received=progress.received, source=source)
+            case Step.HANDSHAKE:
+                if config.rate is not None and not config.rate.allow(now_ns=now_ns()):
+                    return await _reject_throttled(stream, timeout_s=timeout_s)
+                on_start()
+                result = await _run_handshake(stream, config, progress)
+                return replace(result, source=source) if isinstance(result, TlsEstablished) else result
+            case unreachable:
+                assert_never(unreachable)
+
+
+async def _try_send(stream: ByteStream, data: bytes, *, timeout_s: float) -> bool:
+    try:
+        with trio.move_on_after(timeout_s) as timeout:
+            await send_all(stream, data)
+    except OSError:
+        return False
+    return not timeout.cancelled_caught
+
+
+async def _receive_first_bytes(stream: ByteStream, *, timeout_s: float) -> bytes:
+    """Return the first bytes received, or empty bytes on timeout or disconnect. The next read detects a disconnect."""
+    try:
+        with trio.move_on_after(timeout_s):
+            return await stream.recv(READ_BYTES)
+    except OSError:
+        pass
+    return b""
+
+
+async def _run_handshake(stream: ByteStream, config: TlsListenerConfig, progress: Progress) -> HandshakeResult:
+    session = config.server.accept()
+    try:
+        with trio.move_on_after(config.timeout_ns / 1e9) as timeout:
+            await tls_handshake(stream, session, progress.received)
+    except TlsHandshakeError as error:
+        return HandshakeFailed(
+            reason=CloseReason.TLS_HANDSHAKE_FAILURE, text=str(error), level="ERR" if error.notable else "DBG"
+        )
+    if timeout.cancelled_caught:
+        return HandshakeFailed(reason=CloseReason.TLS_HANDSHAKE_FAILURE, text=TIMEOUT_TEXT, level="DBG")
+    return TlsEstablished(session=session, info_sent=progress.info_sent)
+
+
+async def _reject_throttled(stream: ByteStream, *, timeout_s: float) -> HandshakeFailed:
+    await _try_send(stream, f"-ERR '{errors.CONNECTION_THROTTLING_IS_ACTIVE}'\r\n".encode(), timeout_s=timeout_s)
+    return HandshakeFailed(reason=CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, text="", level="DBG")
+
+
+def _failure(reason: str) -> HandshakeFailed:
+    return HandshakeFailed(reason=CloseReason.TLS_HANDSHAKE_FAILURE, text=str(TlsHandshakeError(reason)), level="ERR")

@@ -1,0 +1,181 @@
+"""Monitoring endpoints for accounts and subscriptions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final
+
+from services.router.monitoring import accountz, accstatz, connz, subsz
+from services.router.monitoring.sources import MonitoringSources
+from services.router.monitoring.varz import ActiveConfig
+from services.shared.accounts.registry import jetstream_limits_by_account
+from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.imports_exports import ServiceLatency
+from services.shared.engine.views import AccountView, SubscriptionView
+from services.shared.subjects.tokens import is_valid_literal_subject
+from services.shared.system.requests import Endpoint, EndpointError, Request
+
+GLOBAL_ACCOUNT: Final = "$G"
+ALL_ACCOUNTS: Final = "PING"
+"""The subject token that addresses all accounts."""
+
+
+class AccountEndpoints:
+    """Account endpoints. `config` returns the active configuration and `server` the `server` object for events."""
+
+    def __init__(
+        self, sources: MonitoringSources, *, config: Callable[[], ActiveConfig], server: Callable[[], dict[str, Any]]
+    ) -> None:
+        self._sources = sources
+        self._config = config
+        self._server = server
+
+    def table(self) -> Mapping[str, Endpoint]:
+        """Return the endpoints by name."""
+        return {
+            "SUBSZ": Endpoint(self._subsz, kind="SubszEventOptions", field_types=subsz.OPTION_TYPES, large=True),
+            "ACCOUNTZ": Endpoint(
+                self._accountz, kind="AccountzEventOptions", field_types=accountz.OPTION_TYPES, large=True
+            ),
+            "ACCOUNT.SUBSZ": Endpoint(
+                self._account_subsz, kind="SubszEventOptions", field_types=subsz.OPTION_TYPES, large=True
+            ),
+            "ACCOUNT.INFO": Endpoint(self._account_info),
+            "ACCOUNT.STATZ": Endpoint(
+                self._account_statz, kind="AccountStatzEventOptions", field_types=accstatz.OPTION_TYPES
+            ),
+            "ACCOUNT.CONNS": Endpoint(self._connections_event, wrapper=""),
+        }
+
+    def _detail(self, name: str) -> dict[str, Any]:
+        views = [view for _, view in self._sources.accounts(name)]
+        if not views:
+            raise EndpointError(f"Account {name} does not exist")
+        config = self._config()
+        by_name = {account.name: account for account in config.options.accounts}
+        options = by_name.get(name, AccountOptions(name=name))
+        if name == GLOBAL_ACCOUNT:
+            options = AccountOptions(name=name, mappings=config.options.mappings)
+        return accountz.account_detail(
+            views[0],
+            system_account=config.system_account,
+            updated_ns=config.loaded_ns,
+            now_ns=self._sources.wall_ns(),
+            options=options,
+            tracked=dict(_tracked_imports(options, by_name)),
+            requests=self._pending_responses(views[0].number),
+            leafnodes=self._sources.leafnode_count(name),
+            jetstream_enabled=config.options.jetstream is not None
+            and jetstream_limits_by_account(config.options).get(name) is not None,
+        )
+
+    def _pending_responses(self, number: int) -> list[accountz.PendingResponse]:
+        sources = self._sources
+        return [
+            accountz.PendingResponse(
+                subject=request.subject.decode(errors="replace"),
+                account=sources.numbers.name(request.requester),
+                reply=request.reply.decode(errors="replace"),
+                shared=request.shared,
+                latency=None
+                if request.latency is None
+                else ServiceLatency(results=request.latency[0].decode(), sampling=request.latency[1] or 0),
+            )
+            for request in sources.engine.views.pending_requests(number, at_most=accountz.PENDING_RESPONSES_MAX)
+        ]
+
+    def _accountz(self, request: Request) -> dict[str, Any]:
+        sources = self._sources
+        render = partial(
+            accountz.accountz,
+            server_id=sources.server_id,
+            now_ns=sources.wall_ns(),
+            system_account=self._config().system_account,
+        )
+        if name := request.options.get("account"):
+            return render(detail=self._detail(name))
+        return render(names=[name for name, _ in sources.accounts()])
+
+    def _account_info(self, request: Request) -> dict[str, Any]:
+        return self._detail(request.requester.account)
+
+    def _account_statz(self, request: Request) -> dict[str, Any] | None:
+        """Return statistics for the selected accounts. A single-account request with no results gets no response."""
+        requested = request.options.get("accounts", ())
+        all_accounts = request.requester.account == ALL_ACCOUNTS
+
+        def is_selected(name: str) -> bool:
+            return not requested or name in requested if all_accounts else name == request.requester.account
+
+        stats = accstatz.accstatz(
+            [
+                (name, view, self._sources.leafnode_count(name))
+                for name, view in self._sources.accounts()
+                if is_selected(name)
+            ],
+            label=self._sources.label,
+            server_id=self._sources.server_id,
+            now_ns=self._sources.wall_ns(),
+            unused=request.options.get("include_unused", False),
+        )
+        return stats if stats["account_statz"] or all_accounts else None
+
+    def _connections_event(self, request: Request) -> dict[str, Any] | None:
+        """Return the account's connections event, or None if it has no clients."""
+        name = request.requester.account
+        views, leafnodes = [view for _, view in self._sources.accounts(name)], self._sources.leafnode_count(name)
+        if not views or not views[0].connections:
+            return None
+        return accstatz.connections_event(
+            views[0],
+            name=name,
+            label=self._sources.label(name),
+            leafnodes=leafnodes,
+            event_id=self._sources.unique_id(),
+            now_ns=self._sources.wall_ns(),
+            server=self._server(),
+        )
+
+    def _account_subsz(self, request: Request) -> dict[str, Any]:
+        return self._subsz(
+            Request(options={**request.options, "account": request.requester.account, "subscriptions": True})
+        )
+
+    def _subsz(self, request: Request) -> dict[str, Any]:
+        options, sources = request.options, self._sources
+        test, name = options.get("test", ""), options.get("account", "")
+        if test and not is_valid_literal_subject(test):
+            raise EndpointError(f"invalid test subject, must be valid publish subject: {test}")
+        offset, limit = connz.page_bounds(options)
+        accounts: list[AccountView] = [view for _, view in sources.accounts(name)]
+        total, page = 0, list[SubscriptionView]()
+        if options.get("subscriptions") and accounts:
+            total, page = sources.engine.views.subscription_page(
+                account=accounts[0].number if name else None, test=test.encode() or None, offset=offset, limit=limit
+            )
+        return subsz.subsz(
+            subsz.sum_stats(view.lookups for view in accounts),
+            server_id=sources.server_id,
+            now_ns=sources.wall_ns(),
+            offset=offset,
+            limit=limit,
+            total=total,
+            page=page,
+            account_name=sources.numbers.name,
+        )
+
+
+def _tracked_imports(
+    options: AccountOptions, accounts: Mapping[str, AccountOptions]
+) -> Iterator[tuple[tuple[str, str], ServiceLatency]]:
+    """Yield the service imports with latency tracking, keyed by exporting account and local subject."""
+    for service in options.service_imports:
+        exports = accounts[service.account].service_exports
+        if any(export.latency is not None for export in exports):
+            # Lazy import: only needed with latency tracking.
+            from services.shared.config.import_validation import find_export
+
+            export = find_export(exports, service.subject)
+            if export is not None and export.latency is not None:
+                yield (service.account, service.to), export.latency

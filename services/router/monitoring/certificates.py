@@ -1,0 +1,64 @@
+"""Certificate details for monitoring: listener certificate expiry and peer certificates."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from services.shared.config.options.node import Options
+from services.shared.config.options.tls import TlsOptions
+from services.shared.identity.certificates import parse_certificate
+from services.shared.identity.errors import CertificateError
+from services.shared.process.role_plan import (
+    CLUSTER_LISTENER,
+    GATEWAY_LISTENER,
+    LEAF_LISTENER,
+    NATS_LISTENER,
+    WEBSOCKET_LISTENER,
+)
+
+
+def certificate_expiries(options: Options) -> dict[str, int]:
+    """Return the expiry of each TLS listener's first certificate, in Unix nanoseconds. Unreadable files are skipped."""
+    websocket = options.websocket
+    blocks = {NATS_LISTENER: options.tls}
+    if websocket is not None and websocket.port and not websocket.no_tls:
+        blocks[WEBSOCKET_LISTENER] = websocket.tls
+    if options.cluster is not None and options.cluster.port:
+        blocks[CLUSTER_LISTENER] = options.cluster.tls
+    if options.gateway is not None and options.gateway.port:
+        blocks[GATEWAY_LISTENER] = options.gateway.tls
+    if options.leafnodes is not None and options.leafnodes.port:
+        blocks[LEAF_LISTENER] = options.leafnodes.tls
+    expiries = {name: _read_expiry(tls) for name, tls in blocks.items() if tls is not None}
+    return {name: expiry for name, expiry in expiries.items() if expiry is not None}
+
+
+def _read_expiry(tls: TlsOptions) -> int | None:
+    # Lazy import: the X.509 library is large and only needed with TLS.
+    from cryptography.x509 import load_pem_x509_certificates
+
+    if not tls.certificates:
+        return None
+    try:
+        with open(tls.certificates[0].cert_file, "rb") as file:
+            leaf = load_pem_x509_certificates(file.read())[0]
+    except (OSError, ValueError):
+        return None
+    return int(leaf.not_valid_after_utc.timestamp()) * 1_000_000_000
+
+
+def render_certificates(chain: Sequence[bytes]) -> list[dict[str, str]]:
+    """Render `tls_peer_certs`. A certificate that cannot be parsed gets empty fields."""
+    return [_render(der) for der in chain]
+
+
+def _render(der: bytes) -> dict[str, str]:
+    try:
+        certificate = parse_certificate(der)
+    except CertificateError:
+        return {"subject": "", "spki_sha256": "", "cert_sha256": ""}
+    return {
+        "subject": certificate.subject,
+        "spki_sha256": certificate.spki_sha256,
+        "cert_sha256": certificate.cert_sha256,
+    }

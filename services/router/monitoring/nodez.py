@@ -1,0 +1,83 @@
+"""The natsfleet-specific SERVERZ and NODEZ endpoints, used by the monitor."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from services.router.monitoring.sources import MonitoringSources
+from services.shared.config.options.node import Options
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
+from services.shared.process.node_usage import node_usage
+from services.shared.system.reports import Expiry, Process, RouterReport
+from services.shared.telemetry.release import PRODUCT_VERSION
+
+
+def visible_servers(sources: MonitoringSources, options: Options, *, cluster: str) -> dict[str, str]:
+    """Return server names by ID.
+
+    The monitoring port is unauthenticated, so by default a leafnode hides the hub's servers.
+    """
+    peers, leafnodes, gateways = sources.peers(), sources.leafnodes(), sources.clusters()
+    is_leafnode = (
+        options.leafnodes is not None and any(not remote.hub for remote in options.leafnodes.remotes)
+    ) or any(leaf.spoke for leaf in leafnodes)
+    if options.fleet.monitor_hub or not is_leafnode:
+        return sources.other_servers()
+    direct = {peer.info.server_id for peer in peers} | {leaf.server_id for leaf in leafnodes if not leaf.spoke}
+    clusters = {cluster, *(gateways.names if gateways is not None else ())} - {""}
+    return {
+        server_id: name
+        for server_id, name in sources.other_servers().items()
+        if server_id in direct or sources.cluster_of(server_id) in clusters
+    }
+
+
+def nodez(sources: MonitoringSources, options: Options, expiries: list[Expiry], *, supervisor_pid: int) -> RouterReport:
+    """Build the NODEZ response. `expiries` comes from `file_expiries`."""
+    remotes = options.leafnodes.remotes if options.leafnodes is not None else ()
+    accounts = [
+        Expiry("account_jwt", f"{account.claims.name} {account.name}".strip(), account.claims.expires_s)
+        for account in options.accounts
+        if account.claims is not None and account.claims.expires_s
+    ]
+    return RouterReport(
+        version=PRODUCT_VERSION,
+        has_jetstream=options.jetstream is not None,
+        processes=msgspec.convert(node_usage(supervisor_pid), list[Process], from_attributes=True),
+        expiries=expiries + accounts,
+        unreachable_routes=sources.unreachable_routes(),
+        leaf_remotes=sum(not remote.disabled for remote in remotes),
+        leaf_remotes_connected=sum(leaf.solicited for leaf in sources.leafnodes()),
+    )
+
+
+def file_expiries(options: Options) -> Iterator[Expiry]:
+    """Yield the expiries of operator JWTs, leafnode credentials and certificates.
+
+    Unreadable files are reported elsewhere.
+    """
+    remotes = options.leafnodes.remotes if options.leafnodes is not None else ()
+    for token in options.operators.jwts:
+        if (claims := verify_jwt(token, "operator")).expires_s:
+            yield Expiry("operator_jwt", claims.name or claims.subject, claims.expires_s)
+    for path in {remote.credentials for remote in remotes} - {""}:
+        with suppress(OSError, ValueError, ClaimsError):
+            if expires_s := verify_jwt(extract_jwt(Path(path).expanduser().read_text()), "user").expires_s:
+                yield Expiry("leafnode_jwt", path, expires_s)
+    blocks = (options, options.cluster, options.gateway, options.leafnodes, options.websocket, *remotes)
+    for tls in (block.tls for block in blocks if block is not None and block.tls is not None):
+        from cryptography.x509 import load_pem_x509_certificates  # Lazy import: large library.
+
+        for path in {tls.ca_file, *(pair.cert_file for pair in tls.certificates)} - {""}:
+            with suppress(OSError, ValueError):
+                not_after = [
+                    certificate.not_valid_after_utc
+                    for certificate in load_pem_x509_certificates(Path(path).read_bytes())
+                ]
+                # A chain expires with its earliest certificate, a CA bundle with its latest.
+                yield Expiry("certificate", path, (max if path == tls.ca_file else min)(not_after).timestamp())

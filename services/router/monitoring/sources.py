@@ -1,0 +1,102 @@
+"""Data sources for the monitoring endpoints."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from services.router.connections.closed_ring import ClosedRing
+from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.metadata import client_from_accept, pending_metadata
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.views import AccountView, ConnectionView
+from services.shared.system.requests import Requester
+from services.shared.wire.json_text import decode_json_fast
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.registry import LeafPeer
+    from services.router.monitoring.node_counters import Counters
+    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from services.shared.cluster.routes.peer import Peer
+
+
+class MonitoringSources(Struct, frozen=True, kw_only=True):
+    """The router state and callbacks that the endpoints use.
+
+    `peers` returns the routes and `clusters` the gateway state. `known_servers` maps the IDs of servers seen in STATSZ
+    events to their names. `reload` and `profile` start deferred requests. `jetstream_stats` returns the JetStream
+    role's latest report.
+    """
+
+    server_id: str
+    engine: ForwardingEngine
+    connect_handler: ConnectHandler
+    numbers: AccountNumbers
+    ring: ClosedRing
+    wall_ns: Callable[[], int]
+    unique_id: Callable[[], str]
+    peers: Callable[[], Sequence[Peer]]
+    leafnodes: Callable[[], Sequence[LeafPeer]]
+    clusters: Callable[[], RemoteClusters | None]
+    known_servers: Callable[[], Mapping[str, str]]
+    reload: Callable[[Requester], None]
+    profile: Callable[[Requester, Mapping[str, Any]], None]
+    is_lame_duck: Callable[[], bool]
+    jetstream_stats: Callable[[], dict[str, Any]] = dict
+    cluster_of: Callable[[str], str] = lambda server_id: ""
+    unreachable_routes: Callable[[], list[str]] = list
+    siblings: Callable[[], Sequence[Counters]] = tuple
+    """The counters of the node's other routers."""
+
+    def leafnode_count(self, account: str) -> int:
+        """Return the number of leafnode connections in an account."""
+        return sum(peer.account == account for peer in self.leafnodes())
+
+    def accounts(self, name: str = "") -> list[tuple[str, AccountView]]:
+        """Return all configured accounts in number order, or only the named one."""
+        configured = self.connect_handler.config.directory.accounts
+        if name:
+            views = self.engine.views.accounts(self.numbers.number(name)) if name in configured else []
+            return [(name, self.node_wide(name, view)) for view in views]
+        named = ((self.numbers.name(view.number), view) for view in self.engine.views.accounts())
+        return [(name, self.node_wide(name, view)) for name, view in named if name in configured]
+
+    def node_wide(self, name: str, view: AccountView) -> AccountView:
+        """Return an account's view including the clients of sibling routers."""
+        for counters in self.siblings():
+            view = counters.add_to(name, view)
+        return view
+
+    def label(self, account: str) -> str:
+        """Return an account's display name."""
+        return self.connect_handler.config.directory.label(account)
+
+    def other_servers(self) -> dict[str, str]:
+        """Return other servers' names by ID, including route peers that have not yet published STATSZ."""
+        return {peer.info.server_id: peer.info.server_name or peer.info.server_id for peer in self.peers()} | dict(
+            self.known_servers()
+        )
+
+    def totals(self) -> dict[str, int]:
+        """Return node-wide counters, including connections that closed before handover."""
+        totals = self.engine.totals()
+        totals["total_connections"] += self.ring.handshake_failures
+        for counters in self.siblings():
+            totals |= {name: totals[name] + count for name, count in counters.totals.items()}
+        return totals
+
+    def metadata(self, view: ConnectionView) -> dict[str, Any]:
+        """Return an open connection's metadata, even if it has not sent CONNECT."""
+        if view.metadata:
+            metadata: dict[str, Any] = decode_json_fast(view.metadata)
+            return metadata
+        client = self.connect_handler.pending_client(view.cid)
+        if client is None and view.accept_info is not None:
+            client = client_from_accept(view.cid, view.accept_info)
+        if client is None:
+            raise LookupError(f"no metadata for connection {view.cid}")
+        metadata = pending_metadata(client)
+        return metadata if view.account is None else metadata | {"account": self.numbers.name(view.account)}

@@ -1,0 +1,135 @@
+"""Connect a router to the other roles on its node. Code for a role is imported only if the node has that role."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import trio
+
+from services.router.role_links.links import RoleLinks
+from services.router.system.service import SystemService
+from services.shared.cluster.advertised import AdvertisedCluster
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.process.control import ControlChannel
+from services.shared.process.role_plan import RolePlan
+from services.shared.telemetry.log import Logger
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.shared_domain import SharedDomain
+    from services.router.monitoring.siblings import Siblings
+    from services.router.role_links.jetstream_link import JetStreamLink
+    from services.shared.accounts.jwt_relay import AccountRelay
+    from services.shared.cluster.routes.service import RouteService
+
+
+class NodeRoles:
+    """Propagates router state to the other roles. `account` is the system account's number."""
+
+    def __init__(
+        self, plan: RolePlan, channel: ControlChannel | None, engine: ForwardingEngine, *, account: int, log: Logger
+    ) -> None:
+        self._plan = plan
+        self._engine = engine
+        self._log = log
+        self._routes = _routes(plan.options)
+        self._cluster: RouteService | None = None
+        self._domain: SharedDomain | None = None
+        self._defers_to_hub = False
+        self._joins_nats_server = False
+        self.on_api_forwarding: Callable[[], None] = lambda: None
+        """Called when JetStream API requests must start being forwarded to nats-server."""
+        self._jetstream: JetStreamLink | None = None
+        self._siblings: Siblings | None = None
+        self.links = RoleLinks(plan, engine, account=account, log=log)
+        self.resolver: AccountRelay | None = None
+        """Set if the resolver is started separately."""
+        if plan.options.jetstream is not None and plan.router_number == 1:
+            from services.router.role_links.jetstream_link import JetStreamLink
+
+            self._jetstream = JetStreamLink(engine, routes=self._routes, on_deferral=self._defer)
+            self.links.handlers["jetstream"] = self._jetstream
+        if plan.is_separate and plan.options.operators.has_dynamic_resolver and channel is not None:
+            from services.shared.accounts.jwt_relay import AccountRelay
+
+            self.resolver = AccountRelay(plan, channel, engine, account=account)
+
+    def join_siblings(
+        self, nursery: trio.Nursery, system: SystemService, on_cluster: Callable[[AdvertisedCluster], None]
+    ) -> None:
+        """Share monitoring data and the advertised cluster with the node's other routers."""
+        from services.router.monitoring.siblings import Siblings
+
+        self._siblings = Siblings(self._engine, report=system.report, on_cluster=on_cluster, log=self._log)
+        self._siblings.on_api_forwarding = self.on_api_forwarding
+        self.links.handlers["sibling"] = self._siblings
+        system.attach_siblings(self._siblings)
+        if self._plan.router_number == 1:
+            nursery.start_soon(self._siblings.poll, name="siblings")
+
+    def watch_routes(self, cluster: RouteService) -> None:
+        """Start reporting route changes to the JetStream role."""
+        self._cluster = cluster
+        cluster.on_routes = cluster.dialer.on_identified = self._routes_changed
+
+    def _routes_changed(self) -> None:
+        peers = self._cluster.mesh.peers if self._cluster is not None else ()
+        domain = self._plan.options.js_domain.name
+        # Never reset: an outage of those servers must not start a second meta group.
+        if not self._joins_nats_server and any(peer.info.runs_foreign_jetstream(domain) for peer in peers):
+            self._joins_nats_server = True
+            if self._jetstream is not None:
+                self._jetstream.join_nats_server()
+            self._forward_api()
+        if self._jetstream is not None and (cluster := self._cluster) is not None:
+            self._jetstream.update_routes(cluster.mesh, configured=self._routes, reached=cluster.dialer.server_ids)
+
+    def _forward_api(self) -> None:
+        if self._joins_nats_server and (self._jetstream is None or self._defers_to_hub):
+            self.on_api_forwarding()
+            if self._siblings is not None:
+                self._siblings.forward_api()
+
+    def unreachable_routes(self) -> list[str]:
+        """Return the `host:port` of each configured route that is not connected."""
+        if self._cluster is None:
+            return []
+        connected, reached = {"", *self._cluster.mesh.servers}, self._cluster.dialer.server_ids
+        return [url.rpartition("@")[2].rpartition("//")[2] for url in self._routes if reached.get(url) not in connected]
+
+    def watch_hubs(self, domain: SharedDomain) -> None:
+        """Let the JetStream role decide whether API requests go to a hub that shares its domain."""
+        if self._jetstream is not None:
+            self._domain = domain
+            domain.on_offer = self._jetstream.extend_hub
+            domain.defer(self._defers_to_hub)
+
+    def _defer(self, defers: bool) -> None:
+        self._defers_to_hub = defers
+        self._forward_api()
+        if self._domain is not None:
+            self._domain.defer(defers)
+
+    def cluster_changed(self, advertised: AdvertisedCluster) -> None:
+        """Send the new cluster name and URLs to sibling routers."""
+        if self._siblings is not None and self._plan.router_number == 1:
+            self._siblings.announce(advertised)
+
+    def enter_lame_duck(self) -> None:
+        """Notify the JetStream role of lame duck mode."""
+        if self._jetstream is not None:
+            self._jetstream.enter_lame_duck()
+
+    def on_reload(self, options: Options, *, file_read_ns: int | None) -> None:
+        """Propagate reloaded options. `file_read_ns` is None if only accounts changed."""
+        self._routes = _routes(options)
+        self._routes_changed()
+        if self.resolver is not None:
+            self.resolver.options = options
+        if self._jetstream is not None and file_read_ns is not None:
+            self._jetstream.on_reload(file_read_ns)
+
+
+def _routes(options: Options) -> tuple[str, ...]:
+    return options.cluster.routes if options.cluster is not None else ()

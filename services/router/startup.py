@@ -1,0 +1,135 @@
+"""First stage of router startup: build the engine and the CONNECT handler without an event loop.
+
+The engine can then send INFO to clients while Python imports the rest, which more than halves the time to first INFO
+(ADR-0003).
+"""
+
+from __future__ import annotations
+
+import base64
+import os
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import Struct
+
+from services.router.accounts.imports import install_imports
+from services.router.accounts.permissions import PermissionCache
+from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
+from services.router.config.compiler import (
+    accepts_during_startup,
+    compile_router_config,
+    enabled_cluster,
+    info_templates,
+    initial_advertised_cluster,
+    may_have_peers,
+)
+from services.router.connections.connect_handler import ConnectHandler, RouterConfig
+from services.router.connections.counts import ConnectionCounts
+from services.router.connections.info import InfoTemplate
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.cluster.advertised import AdvertisedCluster
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.limits import engine_limits, io_pool_size
+from services.shared.engine.rules import CompiledPermissions, compile_permissions
+from services.shared.process.control import ControlChannel
+from services.shared.process.resource_limits import memory_bytes
+from services.shared.process.role_plan import NATS_LISTENER, RolePlan
+from services.shared.process.scheduling import schedule_batch, schedule_low_latency
+from services.shared.telemetry.log import Level, Logger
+
+
+class RouterCore(Struct, frozen=True, kw_only=True):
+    """The router components that need no event loop.
+
+    `compile` builds a `RouterConfig` from new options and may raise ValueError. `templates` rebuilds only the INFO
+    templates.
+    """
+
+    log: Logger
+    compile: Callable[[Options, AdvertisedCluster], RouterConfig]
+    templates: Callable[[Options, AuthDirectory, AdvertisedCluster], dict[ListenerKind, InfoTemplate]]
+    numbers: AccountNumbers
+    counts: ConnectionCounts
+    engine: ForwardingEngine
+    connect_handler: ConnectHandler
+
+
+ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8
+CIDS_PER_ROUTER: Final = 10**12
+
+
+def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
+    """Build the core and open the plain client listener. Raise ValueError for invalid options.
+
+    `entropy` is `ENTROPY_BYTES` secure random bytes, used for the synthetic user's secret and the engine's seed.
+    """
+    secret = base64.b32encode(entropy[:SYNTHETIC_SECRET_CHARS])[:SYNTHETIC_SECRET_CHARS].decode()
+    seed = int.from_bytes(entropy[SYNTHETIC_SECRET_CHARS:ENTROPY_BYTES])
+    identity, ports, commit = plan.identity, plan.ports, plan.git_commit
+
+    def compile(options: Options, advertised: AdvertisedCluster) -> RouterConfig:
+        return compile_router_config(
+            options, identity=identity, ports=ports, synthetic_secret=secret, git_commit=commit, advertised=advertised
+        )
+
+    def templates(
+        options: Options, directory: AuthDirectory, advertised: AdvertisedCluster
+    ) -> dict[ListenerKind, InfoTemplate]:
+        return info_templates(
+            options, directory, identity=identity, ports=ports, git_commit=commit, advertised=advertised
+        )
+
+    config = compile(plan.options, initial_advertised_cluster(plan.options, plan.identity))
+    permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
+    for user in (*config.directory.users.values(), *config.directory.nkeys.values()):
+        permission_cache.get(user.permissions)
+    numbers = AccountNumbers()
+    schedule_low_latency()  # engine threads inherit this thread's scheduling
+    engine = ForwardingEngine(
+        engine_limits(plan.options, memory_bytes=memory_bytes()),
+        seed=seed,
+        io_threads=io_pool_size(plan.options, processors=len(os.sched_getaffinity(0))),
+    )
+    schedule_batch()
+    engine.skip_cids((plan.router_number - 1) * CIDS_PER_ROUTER)
+    for name in config.directory.accounts:
+        engine.install_account(numbers.number(name), config.mappings.get(name))
+    if may_have_peers(plan.options):
+        # Lazy import: not needed on a standalone server.
+        from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
+
+        accounts, system = config.directory.accounts, config.directory.system_account
+        register_accounts(
+            engine, build_pool_config(enabled_cluster(plan.options), accounts, system), accounts, system, numbers
+        )
+    install_imports(engine, numbers, server_name=config.server_name, before={}, after=config.imports)
+    counts = ConnectionCounts()
+    connect_handler = ConnectHandler(
+        engine=engine, config=config, numbers=numbers, permission_cache=permission_cache, counts=counts, log=log
+    )
+    fd = plan.sockets.get(NATS_LISTENER)
+    if fd is not None and accepts_during_startup(plan.options):
+        engine.add_listener(os.dup(fd), connect_handler.engine_listener(ListenerKind.CLIENT))
+    return RouterCore(
+        log=log,
+        compile=compile,
+        templates=templates,
+        numbers=numbers,
+        counts=counts,
+        engine=engine,
+        connect_handler=connect_handler,
+    )
+
+
+def create_logger(plan: RolePlan, channel: ControlChannel | None) -> Logger:
+    """Create a logger that writes to the supervisor, or to stderr if there is none."""
+
+    def emit(level: Level, text: str) -> None:
+        if channel is not None:
+            channel.send_log(level, text)
+        else:
+            os.write(2, f"[{plan.node_pid}] [{level}] {text}\n".encode(errors="replace"))
+
+    return Logger(emit, debug=plan.options.log.debug, trace=plan.options.log.trace)

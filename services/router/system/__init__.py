@@ -1,0 +1,1 @@
+"""System account events and requests."""

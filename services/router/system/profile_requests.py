@@ -1,0 +1,63 @@
+"""Handle PROFILEZ requests."""
+
+from __future__ import annotations
+
+from base64 import b64encode
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import trio
+from msgspec import Struct
+
+from services.shared.profiling.profiler import ProfileBusyError, Profiler
+from services.shared.system.requests import Requester
+from services.shared.telemetry.log import Logger
+
+
+class ProfileSpec(Struct, frozen=True, kw_only=True):
+    """The profile to collect: `cpu`, memory (`allocs`, `heap`) or stacks (`goroutine`, optionally as text)."""
+
+    name: str
+    duration_ns: int
+    as_text: bool
+
+
+class ProfileRequests:
+    """Collects a router's profiles and passes each result to `respond`."""
+
+    __slots__ = ("_log", "_nursery", "_profiles", "_respond")
+
+    def __init__(
+        self, nursery: trio.Nursery, respond: Callable[[Requester, dict[str, Any]], None], *, log: Logger
+    ) -> None:
+        self._log = log
+        self._nursery = nursery
+        self._respond = respond
+        self._profiles = Profiler()
+
+    def start(self, requester: Requester, spec: ProfileSpec) -> None:
+        """Collect a profile in the background and respond when it is done."""
+        self._nursery.start_soon(partial(self._run, requester, spec), name=f"profile of {spec.name}")
+
+    async def _run(self, requester: Requester, spec: ProfileSpec) -> None:
+        try:
+            profile = await self._collect(spec)
+        except ProfileBusyError as error:
+            self._respond(requester, {"profile": None, "error": str(error)})
+            return
+        except Exception as error:
+            # A monitoring request must never crash the router.
+            self._log.error(f"Failed to collect {spec.name} profile: {type(error).__name__}: {error}")
+            self._respond(requester, {"profile": None, "error": "internal error, see the server log"})
+            return
+        self._respond(requester, {"profile": b64encode(profile).decode(), "error": ""})
+
+    async def _collect(self, spec: ProfileSpec) -> bytes:
+        match spec.name:
+            case "cpu":
+                return await self._profiles.cpu(spec.duration_ns)
+            case "goroutine":
+                return await self._profiles.stacks(as_text=spec.as_text)
+            case _:
+                return await self._profiles.memory(spec.duration_ns)

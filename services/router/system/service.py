@@ -1,0 +1,306 @@
+"""Wire up the system account: monitoring requests, system events and closed connection history."""
+
+from __future__ import annotations
+
+import json
+import random
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import trio
+from msgspec.structs import replace
+
+from services.router.auth.directory import ListenerKind
+from services.router.config.compiler import enabled_cluster
+from services.router.connections.closed_ring import ClosedRing
+from services.router.connections.connect_handler import ConnectHandler
+from services.router.system.client import SystemClient
+from services.router.system.events import EventSource, SystemEvents, is_event
+from services.router.system.heartbeat import run_heartbeat
+from services.router.system.reload_requests import ReloadRequests
+from services.router.system.report_relay import RELAY_TAG
+from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemRequests
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.config.options.node import Options
+from services.shared.engine.events import Delivery
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.views import AccountView
+from services.shared.process.control import ReloadOutcome
+from services.shared.process.role_plan import RolePlan
+from services.shared.system.server_info import server_info
+from services.shared.telemetry.log import Logger
+from services.shared.wire.internal_subjects import JETSTREAM_STATS
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.registry import LeafPeer
+    from services.router.monitoring.endpoints import RouterEndpoints
+    from services.router.monitoring.siblings import Query, Report, Siblings
+    from services.router.monitoring.sources import MonitoringSources
+    from services.router.system.profile_requests import ProfileRequests
+    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from services.shared.cluster.routes.peer import Peer
+    from services.shared.system.requests import Requester
+
+
+_ID_DIGITS = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+_ID_CHARS = 22
+_JETSTREAM_STATS_TAG = (1 << 15) - 1
+"""Subscription tag for statistics published by this node's JetStream role."""
+
+
+class SystemService:
+    """Owns the router's `$SYS` services. `next_seq` supplies sequence numbers for system messages."""
+
+    __slots__ = (
+        "_active_options",
+        "_connect_handler",
+        "_endpoints",
+        "_engine",
+        "_has_jetstream",
+        "_info",
+        "_jetstream_stats",
+        "_log",
+        "_next_seq",
+        "_numbers",
+        "_nursery",
+        "_plan",
+        "_profiles",
+        "_reloads",
+        "_siblings",
+        "_system_client",
+        "clusters",
+        "events",
+        "leafnodes",
+        "peers",
+        "requests",
+        "ring",
+        "unreachable_routes",
+    )
+
+    def __init__(
+        self,
+        plan: RolePlan,
+        *,
+        engine: ForwardingEngine,
+        system_client: SystemClient,
+        connect_handler: ConnectHandler,
+        numbers: AccountNumbers,
+        next_seq: Callable[[], int],
+        request_reload: Callable[[int], None],
+        log: Logger,
+    ) -> None:
+        self._system_client = system_client
+        self._log = log
+        self._info = server_info(plan.options, plan.identity)
+        self._reloads = ReloadRequests(request_reload)
+        self._plan = plan
+        self._engine = engine
+        self._connect_handler = connect_handler
+        self._numbers = numbers
+        self._next_seq = next_seq
+        self._endpoints: RouterEndpoints | None = None
+        self._nursery: trio.Nursery | None = None
+        self._siblings: Siblings | None = None
+        self._profiles: ProfileRequests | None = None
+        self._active_options = plan.options, plan.started_ns
+        self.peers: Callable[[], Sequence[Peer]] = tuple
+        self.leafnodes: Callable[[], Sequence[LeafPeer]] = tuple
+        self.clusters: Callable[[], RemoteClusters | None] = lambda: None
+        self.unreachable_routes: Callable[[], list[str]] = list
+        self.ring = ClosedRing(plan.options.max_closed_clients)
+        self._jetstream_stats = b"{}"
+        self._has_jetstream = (
+            plan.options.jetstream is not None and connect_handler.config.directory.system_account is not None
+        )
+        self.requests = SystemRequests(
+            system_client,
+            numbers=numbers,
+            server_id=plan.identity.server_id,
+            load=self._load_endpoints,
+            has_jetstream=self._has_jetstream,
+            log=log,
+        )
+        source = EventSource(
+            server_id=plan.identity.server_id,
+            server_block=self.server_block,
+            statistics=self._encode_statsz,
+            account_stats=self._account_stats,
+            new_id=unique_id,
+        )
+        self.events = SystemEvents(
+            system_client, engine=engine, numbers=numbers, source=source, now_ns=time.monotonic_ns()
+        )
+        self.requests.on_statsz_ping = lambda: self.events.publish_statsz(now_ns=time.monotonic_ns())
+
+    def start(self, nursery: trio.Nursery) -> int:
+        """Start serving and return the system account's number.
+
+        Without a system account, use an internal one for role links.
+        """
+        self._nursery = nursery
+        name = self._connect_handler.config.directory.system_account
+        number = self._numbers.number(name or NO_SYSTEM_ACCOUNT)
+        is_first = self.events.is_primary = self._plan.router_number == 1
+        if name is None:
+            self._engine.install_account(number)
+        if is_first:
+            self.requests.listen(number)
+        if name is not None:
+            if is_first and self._has_jetstream:
+                self._system_client.subscribe(account=number, subject=JETSTREAM_STATS, tag=_JETSTREAM_STATS_TAG)
+            if enabled_cluster(self._plan.options) or self._plan.options.gateway is not None:
+                self.requests.relay.enable(number, inbox=f"$SYS._INBOX.{unique_id()}")
+            self.events.leafnode_count = lambda account: sum(peer.account == account for peer in self.leafnodes())
+            self.events.start(number)
+            if is_first:
+                nursery.start_soon(run_heartbeat, self.events, name="system events")
+        self._serve_accounts()
+        return number
+
+    def attach_siblings(self, siblings: Siblings) -> None:
+        """Include the node's other routers in responses and events."""
+        self._siblings = siblings
+        if self.events.is_primary:
+            self.events.node_wide = self._sources().node_wide
+            siblings.on_account_change = self._accounts_changed
+
+    def _accounts_changed(self, accounts: Sequence[str]) -> None:
+        for account in accounts:
+            self.events.account_changed(account)
+
+    def report(self, query: Query) -> Report:
+        """Build this router's part of a response that a sibling router is aggregating."""
+        from services.router.monitoring.node_counters import Counters
+        from services.router.monitoring.siblings import Report
+        from services.shared.system.requests import Requester
+
+        local = replace(self._sources(), siblings=tuple)
+        response = (
+            self.requests.build_response(query.endpoint, query.body, Requester(account=query.account))
+            if query.endpoint
+            else b""
+        )
+        return Report(query.id, Counters.from_engine(local.totals(), local.accounts()), response)
+
+    def reload(self, options: Options, *, loaded_ns: int) -> None:
+        """Apply options loaded at wall-clock time `loaded_ns`. The CONNECT handler must be updated first."""
+        self.ring.resize(options.max_closed_clients)
+        self._serve_accounts()
+        self._active_options = options, loaded_ns
+        self._info = server_info(options, self._plan.identity)
+        if self._endpoints is not None:
+            self._endpoints.reload(*self._active_options)
+
+    def _serve_accounts(self) -> None:
+        """Enable the per-account monitoring requests in every account, provided there is a system account."""
+        directory = self._connect_handler.config.directory
+        if directory.system_account is not None:
+            for account in directory.accounts.values():
+                self.requests.serve_account(self._numbers.number(account.name), is_system=account.is_system)
+
+    def on_message(self, event: Delivery) -> None:
+        """Handle a message delivered to one of the server's internal subscriptions."""
+        if event.tag == _JETSTREAM_STATS_TAG:
+            self._jetstream_stats = event.payload
+        elif event.tag == RELAY_TAG:
+            self.requests.relay.on_response(event)
+        elif is_event(event.tag):
+            self.events.on_message(event, now_ns=time.monotonic_ns())
+        elif self._siblings is not None and self._nursery is not None:
+            self._nursery.start_soon(self.requests.handle_with_siblings, event, self._siblings)
+        else:
+            self.requests.handle(event)
+
+    def on_reload_outcome(self, outcome: ReloadOutcome) -> None:
+        """Send the result of a config reload to its requester."""
+        requester = self._reloads.complete(outcome.request_id)
+        if requester is not None:
+            self._system_client.publish(
+                account=requester.number,
+                subject=requester.reply,
+                body=self._load_endpoints().encode_reload_result(outcome.error),
+            )
+
+    def server_block(self) -> dict[str, Any]:
+        """Build the `server` object for the next system message."""
+        cluster = self._connect_handler.config.templates[ListenerKind.CLIENT].cluster
+        if cluster != self._info.cluster:
+            self._info = replace(self._info, cluster=cluster)
+        return self._info.to_json(seq=self._next_seq(), now_ns=time.time_ns())
+
+    def _encode_statsz(self) -> bytes:
+        from services.shared.system.requests import ANONYMOUS
+
+        response = self._load_endpoints().handle(STATSZ, b"", requester=ANONYMOUS)
+        assert response is not None, "an unfiltered request must match this server"
+        return response
+
+    def _account_stats(self, name: str, view: AccountView, leafnodes: int) -> dict[str, Any]:
+        from services.router.monitoring.accstatz import connections_event
+
+        return connections_event(
+            view,
+            name=name,
+            label=self._connect_handler.config.directory.label(name),
+            leafnodes=leafnodes,
+            event_id=unique_id(),
+            now_ns=time.time_ns(),
+            server={},
+        )
+
+    def _start_profile(self, requester: Requester, options: Mapping[str, Any]) -> None:
+        # Lazy import: only needed for PROFILEZ.
+        from services.router.system.profile_requests import ProfileRequests, ProfileSpec
+
+        if self._profiles is None:
+            assert self._nursery is not None, "profile requested before start()"
+            self._profiles = ProfileRequests(self._nursery, self._respond, log=self._log)
+        as_text = bool(options.get("debug"))
+        self._profiles.start(
+            requester, ProfileSpec(name=options["name"], duration_ns=options.get("duration", 0), as_text=as_text)
+        )
+
+    def _respond(self, requester: Requester, data: dict[str, Any]) -> None:
+        self._system_client.publish(
+            account=requester.number, subject=requester.reply, body=self._load_endpoints().encode_response(data)
+        )
+
+    def _load_endpoints(self) -> RouterEndpoints:
+        if self._endpoints is not None:
+            return self._endpoints
+        # Lazy import: loaded on the first monitoring request.
+        from services.router.monitoring.endpoints import RouterEndpoints
+
+        self._endpoints = RouterEndpoints(self._plan, self._sources(), next_seq=self._next_seq)
+        self._endpoints.reload(*self._active_options)
+        return self._endpoints
+
+    def _sources(self) -> MonitoringSources:
+        from services.router.monitoring.sources import MonitoringSources
+
+        return MonitoringSources(
+            server_id=self._plan.identity.server_id,
+            engine=self._engine,
+            connect_handler=self._connect_handler,
+            numbers=self._numbers,
+            ring=self.ring,
+            wall_ns=time.time_ns,
+            unique_id=unique_id,
+            peers=self.peers,
+            leafnodes=self.leafnodes,
+            clusters=self.clusters,
+            known_servers=self.events.known.names,
+            reload=self._reloads.start,
+            profile=self._start_profile,
+            cluster_of=self.events.known.cluster_of,
+            unreachable_routes=lambda: self.unreachable_routes(),
+            is_lame_duck=lambda: self.events.is_lame_duck,
+            jetstream_stats=lambda: json.loads(self._jetstream_stats),
+            siblings=tuple if self._siblings is None else self._siblings.counters,
+        )
+
+
+def unique_id() -> str:
+    """Generate a random event ID."""
+    return "".join(random.choices(_ID_DIGITS, k=_ID_CHARS))

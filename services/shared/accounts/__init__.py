@@ -1,0 +1,1 @@
+"""Account numbering and account updates from the resolver."""

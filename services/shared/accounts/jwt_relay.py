@@ -1,0 +1,85 @@
+"""Receives account JWTs from a separately started resolver, for a router or a jetstream_node.
+
+Under one supervisor the resolver uses the control channel. Here each role hands the JWTs to its own supervisor, and
+acknowledges them once they have taken effect. After any restart the role sends its list of accounts, and the resolver
+answers with all JWTs.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable
+from typing import Final
+
+import msgspec
+
+from services.shared.config.options.node import Options
+from services.shared.engine.events import Delivery
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.process.control import ApplyJwts, ControlChannel, ReloadOutcome
+from services.shared.process.role_plan import RolePlan
+from services.shared.wire import internal_subjects as subjects
+
+_UPDATE_TAG: Final = 1 << 14
+_UP_TAG: Final = _UPDATE_TAG + 1
+_DONE_TAG: Final = _UPDATE_TAG + 2
+
+
+class AccountRelay:
+    """Relays JWTs from the resolver to this role's supervisor.
+
+    `account` is the system account's number. `on_lookup_done` is called with an account's public key.
+    """
+
+    def __init__(self, plan: RolePlan, channel: ControlChannel, engine: ForwardingEngine, *, account: int) -> None:
+        self._channel = channel
+        self._engine = engine
+        self._account = account
+        self._request_ids = itertools.count(-1, -1)  # Reload requests count up.
+        self._replies: dict[int, bytes] = {}
+        self.options: Options = plan.options
+        self.on_lookup_done: Callable[[str], None] = lambda account: None
+        subscriptions = {_DONE_TAG: subjects.ACCOUNT_LOOKUP_DONE}
+        if plan.router_number == 1:
+            subscriptions |= {_UPDATE_TAG: subjects.account_updates(plan.role), _UP_TAG: subjects.RESOLVER_UP}
+        for tag, subject in subscriptions.items():
+            engine.subscribe(account=account, subject=subject.encode(), tag=tag)
+
+    def synchronize(self) -> None:
+        """Request the current JWTs from the resolver."""
+        self._publish(subjects.ACCOUNTS_SYNC.encode(), msgspec.json.encode(list(self._tokens())))
+
+    def look_up(self, account: str) -> None:
+        """Request an account that a client is waiting for."""
+        self._publish(subjects.ACCOUNT_LOOKUP.encode(), account.encode())
+
+    def handle_event(self, event: Delivery) -> bool:
+        """Handle a `deliver` event. Return False if it is not from the resolver."""
+        tag, reply, body = event.tag, event.reply, event.data
+        if tag == _UP_TAG:
+            self.synchronize()
+        elif tag == _DONE_TAG:
+            self.on_lookup_done(body.decode(errors="replace"))
+        elif tag == _UPDATE_TAG and reply:
+            self._update(msgspec.json.decode(body, type=dict[str, str]), reply)
+        return _UPDATE_TAG <= int(tag) <= _DONE_TAG
+
+    def on_reload_result(self, outcome: ReloadOutcome) -> None:
+        """Acknowledge the resolver update that `outcome` belongs to, if any."""
+        if reply := self._replies.pop(outcome.request_id, b""):
+            self._publish(reply, outcome.error.encode())
+
+    def _update(self, tokens: dict[str, str], reply: bytes) -> None:
+        current = self._tokens()
+        if not self._replies and all(current.get(name, "") == token for name, token in tokens.items()):
+            self._publish(reply, b"")
+            return
+        request_id = next(self._request_ids)
+        self._replies[request_id] = reply
+        self._channel.send(ApplyJwts(request_id=request_id, tokens=tokens))
+
+    def _tokens(self) -> dict[str, str]:
+        return {account.name: account.claims.jwt for account in self.options.accounts if account.claims is not None}
+
+    def _publish(self, subject: bytes, body: bytes) -> None:
+        self._engine.publish([(self._account, subject, b"", 0, body)])

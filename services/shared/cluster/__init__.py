@@ -1,0 +1,1 @@
+"""Routes and gateways to other servers."""

@@ -1,0 +1,1 @@
+"""Gateways between clusters: handshake, gossip and connection management."""

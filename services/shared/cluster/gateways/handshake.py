@@ -1,0 +1,233 @@
+"""Sans-IO state machines for the gateway handshake.
+
+Outbound: receive INFO, then send CONNECT, INFO and PING. Any valid reply other than -ERR means the connection was
+accepted.
+
+Inbound: send INFO, then receive CONNECT and INFO.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+from services.shared.cluster.gateways.protocol import (
+    GatewayConnect,
+    GatewayInfo,
+    parse_gateway_connect,
+    parse_gateway_info,
+)
+from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+from services.shared.cluster.routes.handshake import CheckPassword, Credentials, Failed
+from services.shared.cluster.routes.pool import Rejection
+from services.shared.cluster.routes.protocol import LINE_BYTES_MAX, MalformedLineError
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+_GATEWAY_OPS: Final = (b"RS+", b"RS-", b"A+", b"A-", b"PING", b"PONG", b"INFO", b"+OK")
+"""Operations a peer may send after accepting the connection."""
+
+
+class Established(Struct, frozen=True, kw_only=True):
+    """A completed handshake. `rest` holds bytes read past it, which must be passed to the transport."""
+
+    name: str
+    info: GatewayInfo
+    rest: bytes
+
+
+Outcome: TypeAlias = Established | Failed
+Step: TypeAlias = Outcome | CheckPassword | None
+"""The result of processing input: an outcome, a bcrypt check to run, or None if more input is needed."""
+
+
+def _reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
+    return Failed(rejection=Rejection(reason=reason, text=err), text=text)
+
+
+def _failed(rejection: Rejection) -> Failed:
+    return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
+
+
+def _unauthorized() -> Failed:
+    return _reject(CloseReason.AUTHENTICATION_FAILURE, "authentication error", err=errors.AUTHORIZATION_VIOLATION)
+
+
+def _gateway_error(argument: bytes) -> Failed:
+    """Convert the peer's -ERR to a failure."""
+    return _reject(CloseReason.PARSE_ERROR, f"Gateway Error {argument.decode(errors='replace')[:256]}")
+
+
+class _LineBuffer:
+    """Splits input into protocol lines."""
+
+    __slots__ = ("received",)
+
+    def __init__(self) -> None:
+        self.received = b""
+
+    def next(self) -> tuple[bytes, bytes] | None:
+        """Pop the next line as (uppercase verb, argument), or return None if it is incomplete."""
+        line, newline, rest = self.received.partition(b"\n")
+        if not newline:
+            return None
+        self.received = rest
+        verb, _, argument = line.removesuffix(b"\r").partition(b" ")
+        return verb.upper(), argument.strip()
+
+    def too_long(self) -> Failed | None:
+        """Return a failure if the incomplete line exceeds the length limit."""
+        if len(self.received) <= LINE_BYTES_MAX:
+            return None
+        text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
+        return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
+
+
+class OutboundHandshake:
+    """The dialing side of a handshake with cluster `name`. The caller sends and clears `output`."""
+
+    __slots__ = ("_clusters", "_credentials", "_info", "_input", "_name", "output")
+
+    def __init__(self, clusters: RemoteClusters, *, name: str, credentials: Credentials) -> None:
+        self._clusters = clusters
+        self._name = name
+        self._credentials = credentials
+        self._input = _LineBuffer()
+        self._info: GatewayInfo | None = None
+        self.output = b""
+
+    def receive(self, data: bytes) -> Outcome | None:
+        """Process input and return the outcome, or None if more is needed."""
+        self._input.received += data
+        while True:
+            before = self._input.received
+            line = self._input.next()
+            if line is None:
+                return self._input.too_long()
+            outcome = self._handle_line(*line, before)
+            if outcome is not None:
+                return outcome
+
+    def _handle_line(self, verb: bytes, argument: bytes, before: bytes) -> Outcome | None:
+        if verb == b"-ERR":
+            return _gateway_error(argument)
+        if self._info is not None:
+            return self._handle_accepted(self._info, verb, before)
+        if verb[:4] == b"PING":
+            self.output += b"PONG\r\n"
+            return None
+        if verb != b"INFO":
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+        return self._handle_info(argument)
+
+    def _handle_info(self, argument: bytes) -> Failed | None:
+        try:
+            info = parse_gateway_info(argument)
+        except MalformedLineError as error:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+        rejection = self._clusters.validate_outbound(info, expected=self._name)
+        if rejection is not None:
+            return _failed(rejection)
+        self._info = info
+        credentials = self._credentials
+        connect = self._clusters.encode_connect(user=credentials.user, password=credentials.password)
+        self.output += connect + self._clusters.info_line() + b"PING\r\n"
+        return None
+
+    def _handle_accepted(self, info: GatewayInfo, verb: bytes, rest: bytes) -> Outcome:
+        if not verb.startswith(_GATEWAY_OPS):
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected a gateway protocol operation, got {verb[:16]!r}")
+        # Another connection may have been established in the meantime.
+        rejection = self._clusters.validate_outbound(info, expected=self._name)
+        return _failed(rejection) if rejection is not None else Established(name=self._name, info=info, rest=rest)
+
+
+class InboundHandshake:
+    """The accepting side of a handshake. `output` initially holds this server's INFO.
+
+    `cert_authorized` is the result of certificate authentication, or None to check credentials instead.
+    """
+
+    __slots__ = ("_cert_authorized", "_clusters", "_connect", "_expected", "_input", "_pending_connect", "output")
+
+    def __init__(self, clusters: RemoteClusters, *, expected: Credentials, cert_authorized: bool | None = None) -> None:
+        self._clusters = clusters
+        self._cert_authorized = cert_authorized
+        self._expected = expected
+        self._input = _LineBuffer()
+        self._connect: GatewayConnect | None = None
+        self._pending_connect: GatewayConnect | None = None
+        self.output = clusters.info_line()
+
+    def receive(self, data: bytes) -> Step:
+        """Process input and return the next step."""
+        self._input.received += data
+        return self._process_lines()
+
+    def on_password_checked(self, authorized: bool) -> Step:
+        """Resume the handshake with the result of a bcrypt check."""
+        if not authorized:
+            return _unauthorized()
+        self._connect = self._pending_connect
+        return self._process_lines()
+
+    def _process_lines(self) -> Step:
+        while (line := self._input.next()) is not None:
+            step = self._authenticate(*line) if self._connect is None else self._handle_info(self._connect, *line)
+            if step is not None:
+                return step
+        return self._input.too_long()
+
+    def _authenticate(self, verb: bytes, argument: bytes) -> Failed | CheckPassword | None:
+        if verb == b"-ERR":
+            return _gateway_error(argument)
+        if verb != b"CONNECT":
+            return _unauthorized()
+        try:
+            connect = parse_gateway_connect(argument)
+        except MalformedLineError as error:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
+        rejection = self._clusters.validate_connect(connect)
+        if rejection is not None:
+            return _failed(rejection)
+        authorized = self._check_credentials(connect)
+        if isinstance(authorized, CheckPassword):
+            self._pending_connect = connect
+            return authorized
+        if not authorized:
+            return _unauthorized()
+        self._connect = connect
+        return None
+
+    def _check_credentials(self, connect: GatewayConnect) -> bool | CheckPassword:
+        if self._cert_authorized is not None:
+            return self._cert_authorized
+        if not self._expected.user:
+            return True
+        from services.shared.identity.passwords import is_bcrypt, matches_plain
+
+        user = matches_plain(stored=self._expected.user, provided=connect.user)
+        if user and is_bcrypt(self._expected.password):
+            return CheckPassword(hash=self._expected.password, password=connect.password)
+        return matches_plain(stored=self._expected.password, provided=connect.password) and user
+
+    def _handle_info(self, connect: GatewayConnect, verb: bytes, argument: bytes) -> Outcome | None:
+        if verb[:4] in (b"PING", b"PONG"):
+            self.output += b"PONG\r\n" if verb[:4] == b"PING" else b""
+            return None
+        if verb == b"-ERR":
+            return _gateway_error(argument)
+        if verb != b"INFO":
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+        try:
+            info = parse_gateway_info(argument)
+        except MalformedLineError as error:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+        name = info.gateway or connect.gateway
+        rejection = self._clusters.validate_inbound(info, name=name)
+        return (
+            _failed(rejection)
+            if rejection is not None
+            else Established(name=name, info=info, rest=self._input.received)
+        )

@@ -1,0 +1,159 @@
+"""Encoding and parsing of gateway INFO and CONNECT."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec import Struct
+
+from services.shared.cluster.routes.protocol import (
+    SERVER_PROTOCOL,
+    FieldReader,
+    MalformedLineError,
+    json_object,
+    render,
+    render_connect,
+)
+
+GOSSIP: Final = 1
+ALL_INTEREST_STARTS: Final = 2
+ALL_INTEREST_COMPLETE: Final = 3
+"""Values of `gateway_cmd`: cluster gossip, and the start and end of an account's subscription list."""
+
+GOSSIP_ID_PREFIX: Final = "GW"
+"""Prefix of the server ID in gossip sent over routes, so that it matches no real server."""
+
+URLS_MAX: Final = 1024
+"""Maximum URLs stored per remote cluster."""
+
+URL_CHARS_MAX: Final = 512
+
+
+class LocalGateway(Struct, frozen=True, kw_only=True):
+    """This server as advertised to other clusters. `name` is the cluster name."""
+
+    server_id: str
+    server_name: str
+    version: str
+    go: str
+    host: str
+    port: int
+    headers: bool
+    max_payload_bytes: int
+    name: str
+    auth_required: bool
+    tls: bool = False
+
+    @property
+    def url(self) -> str:
+        """The advertised `host:port`."""
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
+
+class GatewayInfo(Struct, frozen=True, kw_only=True):
+    """A remote gateway's INFO. `account` is the command payload, if any."""
+
+    server_id: str = ""
+    server_name: str = ""
+    gateway: str = ""
+    urls: tuple[str, ...] = ()
+    headers: bool = False
+    interest_only: bool = False
+    auth_required: bool = False
+    command: int = 0
+    account: bytes | None = None
+
+
+class GatewayConnect(Struct, frozen=True, kw_only=True):
+    """A remote gateway's CONNECT."""
+
+    gateway: str
+    user: str
+    password: str
+
+
+def parse_gateway_info(text: bytes) -> GatewayInfo:
+    """Parse the JSON of an INFO line, or raise MalformedLineError."""
+    return read_gateway_info(json_object(text))
+
+
+def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
+    """Like `parse_gateway_info`, for already decoded JSON such as gossip received over a route."""
+    reader = FieldReader(fields)
+    return GatewayInfo(
+        server_id=reader.string("server_id"),
+        server_name=reader.string("server_name"),
+        gateway=reader.string("gateway"),
+        urls=reader.strings("gateway_urls")[:URLS_MAX],
+        headers=reader.boolean("headers"),
+        interest_only=reader.boolean("gateway_iom"),
+        auth_required=reader.boolean("auth_required"),
+        command=reader.integer("gateway_cmd"),
+        account=_payload(reader.string("gateway_cmd_payload")),
+    )
+
+
+def parse_gateway_connect(text: bytes) -> GatewayConnect:
+    """Parse the JSON of a CONNECT line, or raise MalformedLineError."""
+    reader = FieldReader(json_object(text))
+    return GatewayConnect(gateway=reader.string("gateway"), user=reader.string("user"), password=reader.string("pass"))
+
+
+def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
+    """Encode this server's INFO. `urls` are the gateway URLs of the whole local cluster."""
+    return render(
+        "INFO",
+        {
+            "server_id": local.server_id,
+            "server_name": local.server_name,
+            "version": local.version,
+            "proto": SERVER_PROTOCOL,
+            "go": local.go,
+            "host": local.host,
+            "port": local.port,
+            "headers": local.headers,
+            "auth_required": local.auth_required,
+            "tls_verify": local.tls,
+            "max_payload": local.max_payload_bytes,
+            "gateway": local.name,
+            "gateway_urls": urls,
+            "gateway_url": local.url,
+            "gateway_nrp": True,
+            "gateway_iom": True,
+        }
+        | ({"tls_required": True} if local.tls else {}),
+    )
+
+
+def connect_line(local: LocalGateway, *, user: str, password: str) -> bytes:
+    """Encode this server's CONNECT."""
+    return render_connect(local, user=user, password=password, echo=False, extra={"gateway": local.name})
+
+
+def render_gossip(local: LocalGateway, name: str, urls: tuple[str, ...], *, within_cluster: bool) -> bytes:
+    """Encode gossip about cluster `name`, for a gateway or (`within_cluster`) a route."""
+    return render(
+        "INFO",
+        {
+            "server_id": f"{GOSSIP_ID_PREFIX if within_cluster else ''}{local.server_id}",
+            "server_name": local.server_name if within_cluster else "",
+            "gateway": name,
+            "gateway_urls": urls,
+            "gateway_cmd": GOSSIP,
+        },
+    )
+
+
+def command_prefix(local: LocalGateway) -> bytes:
+    """Return an unterminated INFO line to which the command and its payload are appended."""
+    return render("INFO", {"gateway": local.name}).strip().removesuffix(b"}").rstrip()
+
+
+def _payload(text: str) -> bytes | None:
+    try:
+        return base64.b64decode(text, validate=True) if text else None
+    except (binascii.Error, ValueError):
+        raise MalformedLineError("expected base64 for 'gateway_cmd_payload'") from None

@@ -1,0 +1,1 @@
+"""Routes within a cluster: handshake, pooling, gossip and connection management."""

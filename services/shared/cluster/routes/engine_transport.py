@@ -1,0 +1,202 @@
+"""Derives route settings from the options and hands established routes over to the engine."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.cluster.certificate_auth import CertificateAuth
+from services.shared.cluster.compression import is_s2_mode
+from services.shared.cluster.routes.handshake_io import RouteLayers
+from services.shared.cluster.routes.peer import Peer
+from services.shared.cluster.routes.pool import PoolConfig, RouteKey
+from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
+from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.node import Options
+from services.shared.config.options.tls import TlsOptions
+from services.shared.config.urls.host_port import is_ip_address
+from services.shared.config.urls.routes import parse_route_url
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.handover import Handover, TimeoutOverrides
+from services.shared.engine.layers import Layers
+from services.shared.engine.limits import peer_timeouts
+from services.shared.engine.rules import compile_permissions
+from services.shared.wire.close_reasons import CloseReason
+
+ROUTE_PAYLOAD_BYTES: Final = 64 << 20
+"""Minimum payload limit on routes, because peers may have a higher `max_payload`."""
+
+ROUTE_INTEREST_MAX: Final = 10_000_000
+"""Maximum subscriptions per route. Bounds memory and is far above normal use."""
+
+
+def build_pool_config(
+    cluster: ClusterOptions | None, accounts: Collection[str], system_account: str | None
+) -> PoolConfig:
+    """Build the pool configuration. With pooling, the system account always has a dedicated route.
+
+    Without a cluster there are only leafnode connections, which are not pooled.
+    """
+    if cluster is None or cluster.pool_size < 0:
+        return PoolConfig(accounts=frozenset(accounts))
+    system = (system_account,) if system_account is not None else ()
+    pinned = dict.fromkeys(name for name in (*cluster.accounts, *system) if name in accounts)
+    return PoolConfig(size=cluster.pool_size, pinned=tuple(pinned), accounts=frozenset(accounts))
+
+
+def register_accounts(
+    engine: ForwardingEngine,
+    pool_config: PoolConfig,
+    accounts: Iterable[str],
+    system_account: str | None,
+    numbers: AccountNumbers,
+) -> None:
+    """Register account names and pool slots with the engine."""
+    for name in accounts:
+        engine.register_account(
+            numbers.number(name), name, system=name == system_account, slot=pool_config.slot_of(name)
+        )
+
+
+def build_route_layers(cluster: ClusterOptions) -> RouteLayers:
+    """Build the TLS and compression settings. Raise ValueError if the TLS files are unusable."""
+    if cluster.tls is None:
+        return RouteLayers(rtt_thresholds_ns=cluster.compression.rtt_thresholds_ns)
+    from services.shared.net.tls import build_tls_client, build_tls_server
+
+    # Routes always use mutual TLS.
+    tls = replace(cluster.tls, verify=True)
+    hosts = [parse_route_url(text).host for text in cluster.routes]
+    return RouteLayers(
+        rtt_thresholds_ns=cluster.compression.rtt_thresholds_ns,
+        server=build_tls_server(tls),
+        client=build_tls_client(tls),
+        tls_timeout_s=tls.timeout_ns / 1e9,
+        tls_name=next((host for host in hosts if not is_ip_address(host)), ""),
+        cert_auth=build_cert_auth(tls, user=cluster.user, hosts=hosts),
+    )
+
+
+def build_cert_auth(tls: TlsOptions, *, user: str, hosts: Sequence[str]) -> CertificateAuth | None:
+    """Return the certificate authentication rules, or None if the TLS block enables none."""
+    if not tls.verify_and_map and not tls.check_known_urls:
+        return None
+    return CertificateAuth(user=user if tls.verify_and_map else "", hosts=tuple(hosts) if tls.check_known_urls else ())
+
+
+def ping_interval_ns(options: Options, cluster: ClusterOptions) -> int:
+    """Return the effective ping interval for routes."""
+    return min(max(cluster.ping_interval_ns, 0) or options.ping_interval_ns, ROUTE_PING_INTERVAL_MAX_NS)
+
+
+def route_timeouts(cluster: ClusterOptions) -> TimeoutOverrides:
+    """Return the cluster's overrides of the top-level ping and write settings."""
+    return peer_timeouts(
+        write_deadline_ns=cluster.write_deadline_ns, write_timeout=cluster.write_timeout, ping_max=cluster.ping_max
+    )
+
+
+class EngineRouteTransport:
+    """Implements `RouteTransport` on the engine."""
+
+    __slots__ = (
+        "_compiled_permissions",
+        "_engine",
+        "_gateways",
+        "_headers",
+        "_numbers",
+        "_payload_max",
+        "_permissions",
+        "_ping_interval_ns",
+        "_timeouts",
+    )
+
+    def __init__(
+        self, engine: ForwardingEngine, numbers: AccountNumbers, options: Options, cluster: ClusterOptions
+    ) -> None:
+        self._engine = engine
+        self._numbers = numbers
+        self._gateways = options.gateway is not None
+        self._headers = not options.no_header_support
+        self._set_options(options, cluster)
+
+    def _set_options(self, options: Options, cluster: ClusterOptions) -> None:
+        self._permissions = cluster.permissions
+        self._compiled_permissions = None if cluster.permissions is None else compile_permissions(cluster.permissions)
+        self._payload_max = max(options.max_payload_bytes, ROUTE_PAYLOAD_BYTES)
+        self._ping_interval_ns = ping_interval_ns(options, cluster)
+        self._timeouts = route_timeouts(cluster)
+
+    def reload(self, options: Options, cluster: ClusterOptions, cids: Sequence[int]) -> None:
+        """Apply reloaded limits and permissions, including to existing routes."""
+        before = self._permissions
+        self._set_options(options, cluster)
+        for cid in cids:
+            self._engine.set_timeouts(cid, ping_interval_ns=self._ping_interval_ns, overrides=self._timeouts)
+            if self._permissions != before:
+                self._engine.set_peer_permissions(cid, self._compiled_permissions)
+
+    def next_cid(self) -> int:
+        return self._engine.next_cid()
+
+    def hand_over(self, fd: int, layers: Layers, key: RouteKey | None, peer: Peer, *, headers: bool) -> None:
+        account = key.account if key is not None else ""
+        handover = Handover(
+            cid=peer.cid,
+            account=self._numbers.number(account) if account else 0,
+            one_account=bool(account),
+            pool_slot=key.slot if key is not None else None,
+            permit=self._compiled_permissions,
+            verbose=False,
+            pedantic=False,
+            echo=False,
+            headers=headers and self._headers,
+            no_responders=False,
+            payload_max=self._payload_max,
+            subs_max=ROUTE_INTEREST_MAX,
+            ping_interval_ns=self._ping_interval_ns,
+            first_pong_info=b"",
+            about=b"",
+            system=False,
+            connect_within_ns=None,
+            kind="route",
+            watch=self._timeouts,
+            origins=peer.info.origins,
+            peer_hash=self._hash(peer.info.server_id),
+            jetstream=peer.info.has_jetstream,
+            natsfleet=peer.info.throttles,
+        )
+        self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls, s2=layers.s2)
+
+    def _hash(self, server_id: str) -> bytes:
+        """Return the server's hash in gateway reply subjects, or b"" without gateways."""
+        if not self._gateways:
+            return b""
+        from services.shared.cluster.reply_hashes import reply_hash
+
+        return reply_hash(server_id)
+
+    def send_line(self, cid: int, line: bytes) -> None:
+        self._engine.send_to_peer(cid, line)
+
+    def forget_interest(self, cid: int, account: str) -> None:
+        self._engine.remove_remote_interest(cid, account)
+
+    def resend_interest(self, cid: int) -> None:
+        self._engine.resend_interest(cid)
+
+    def set_compression(self, cids: Sequence[int], compression: CompressionOptions) -> None:
+        if is_s2_mode(compression.mode):
+            self._engine.set_compression(cids, compression.mode, compression.rtt_thresholds_ns)
+
+    def close(self, cid: int, reason: CloseReason, text: str | None = None) -> None:
+        self._engine.close(cid, reason, text)
+
+    def last_received_ns(self, cid: int) -> int:
+        return next((view.last_in_ns for view in self._engine.views.routes() if view.cid == cid), 0)
+
+    def resume_reading(self, cid: int) -> None:
+        self._engine.resume_peer(cid)

@@ -1,0 +1,390 @@
+"""Sans-IO state machines for the route handshake.
+
+Outbound: wait for INFO, which identifies the peer, then send CONNECT, INFO and PING. Any valid reply other than -ERR
+means the route was accepted.
+
+Inbound: send INFO, then receive CONNECT and INFO.
+
+If the first INFO exchange enables compression, both sides send INFO again, compressed, before the PING. Only the second
+INFO registers the route.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from msgspec import Struct
+
+from services.shared.cluster.compression import OFF, UnknownCompressionError, negotiate_mode, reported_mode
+from services.shared.cluster.routes.mesh import Mesh
+from services.shared.cluster.routes.pool import Rejection, RouteKey
+from services.shared.cluster.routes.protocol import (
+    LINE_BYTES_MAX,
+    MalformedLineError,
+    RouteConnect,
+    RouteInfo,
+    parse_connect,
+    parse_info,
+)
+from services.shared.telemetry.redaction import repr_without
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+_ROUTE_OPS: Final = frozenset(
+    (b"RS+", b"RS-", b"RMSG", b"HMSG", b"LS+", b"LS-", b"LMSG", b"PING", b"PONG", b"INFO", b"+OK")
+)
+
+
+class Credentials(Struct, frozen=True, kw_only=True):
+    """A username and password; empty if unset."""
+
+    user: str = ""
+    password: str = ""
+
+    __repr__ = repr_without("password")
+
+
+class Established(Struct, frozen=True, kw_only=True):
+    """A completed handshake. `rest` holds bytes read past it, which must be passed to the transport.
+
+    `compression` is the negotiated mode. `connect` is the peer's CONNECT, or None on an outbound route.
+    """
+
+    info: RouteInfo
+    key: RouteKey
+    headers: bool
+    rest: bytes
+    compression: str = OFF
+    connect: RouteConnect | None = None
+
+
+class Failed(Struct, frozen=True, kw_only=True):
+    """A failed handshake. The caller logs `text` and closes the connection."""
+
+    rejection: Rejection
+    text: str
+
+
+def duplicate_route(info: RouteInfo) -> Failed:
+    """Build the failure for a server that is already connected."""
+    reason = CloseReason.DUPLICATE_ROUTE
+    return Failed(rejection=Rejection(reason=reason, duplicate_of=info.server_id), text=reason.text)
+
+
+class StartCompression(Struct, frozen=True, kw_only=True):
+    """Enable compression in both directions after sending the pending `output`.
+
+    `received` is compressed input that was already read. `info_line` is the first data to send compressed.
+    """
+
+    mode: str
+    received: bytes
+    info_line: bytes
+
+
+class CheckPassword(Struct, frozen=True, kw_only=True):
+    """Asks the caller to run a slow bcrypt check and pass the result to `on_password_checked`."""
+
+    hash: str
+    password: str
+
+    __repr__ = repr_without("hash", "password")
+
+
+Outcome: TypeAlias = Established | Failed
+Step: TypeAlias = Outcome | StartCompression | CheckPassword | None
+"""The result of processing input: an outcome, an action for the caller, or None if more input is needed."""
+
+
+def _reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
+    return Failed(rejection=Rejection(reason=reason, text=err), text=text)
+
+
+class _LineBuffer:
+    """Splits input into protocol lines."""
+
+    __slots__ = ("received",)
+
+    def __init__(self) -> None:
+        self.received = b""
+
+    def next(self) -> tuple[bytes, bytes] | None:
+        """Pop the next line as (uppercase verb, argument), or return None if it is incomplete."""
+        line, newline, rest = self.received.partition(b"\n")
+        if not newline:
+            return None
+        self.received = rest
+        verb, _, argument = line.removesuffix(b"\r").partition(b" ")
+        return verb.upper(), argument.strip()
+
+    def take(self) -> bytes:
+        """Remove and return all buffered input."""
+        received, self.received = self.received, b""
+        return received
+
+    @property
+    def is_too_long(self) -> bool:
+        return len(self.received) > LINE_BYTES_MAX and b"\n" not in self.received[:LINE_BYTES_MAX]
+
+
+class OutboundHandshake:
+    """The dialing side of a handshake. The caller sends and clears `output`, and must call `release` at the end.
+
+    `expected` is the server ID and route key to connect, or None for the first route to a server.
+    """
+
+    __slots__ = (
+        "_compression",
+        "_credentials",
+        "_expected",
+        "_gossip_mode",
+        "_info",
+        "_key",
+        "_lines",
+        "_mesh",
+        "output",
+    )
+
+    def __init__(
+        self, mesh: Mesh, *, credentials: Credentials, gossip_mode: int, expected: tuple[str, RouteKey] | None = None
+    ) -> None:
+        self._mesh = mesh
+        self._expected = expected
+        self._key: RouteKey | None = None
+        self._credentials = credentials
+        self._gossip_mode = gossip_mode
+        self._lines = _LineBuffer()
+        self._info: RouteInfo | None = None
+        self._compression: str | None = None
+        self.output = b""
+
+    @property
+    def info(self) -> RouteInfo | None:
+        """The peer's INFO, once it has been validated."""
+        return self._info
+
+    def release(self) -> None:
+        """Release the route key claimed by this handshake."""
+        if self._info is not None and self._key is not None:
+            self._mesh.release(self._info.server_id, self._key)
+
+    def receive(self, data: bytes) -> Step:
+        """Process input and return the next step."""
+        lines = self._lines
+        lines.received += data
+        while True:
+            before = lines.received
+            line = lines.next()
+            if line is None:
+                break
+            verb, argument = line
+            if verb == b"-ERR":
+                text = argument.decode(errors="replace")
+                return _reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
+            if self._info is not None:
+                return self._handle_accepted(verb, before)
+            if verb != b"INFO":
+                return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+            step = self._handle_info(argument)
+            if step is not None:
+                return step
+        if self._info is not None and lines.received and not lines.received.startswith((b"-", b"I", b"i")):
+            # A partial line that is neither -ERR nor INFO must be route traffic.
+            return self._finish(lines.received)
+        return _too_long() if lines.is_too_long else None
+
+    def _handle_info(self, argument: bytes) -> Failed | StartCompression | None:
+        try:
+            info = parse_info(argument)
+        except MalformedLineError as error:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+        rejection = self._mesh.validate_peer(info, solicited=True)
+        if rejection is None:
+            rejection = self._mesh.negotiate_cluster_name(info.cluster, dynamic=info.cluster_dynamic, solicited=True)
+        if rejection is not None:
+            return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
+        if self._expected is not None and info.server_id != self._expected[0]:
+            return _reject(CloseReason.DUPLICATE_ROUTE, f"remote server ID changed to {info.server_id[:64]}")
+        if self._compression is not None:
+            # This is the second INFO, sent compressed.
+            return self._send_info(info, self._compression)
+        try:
+            mode = negotiate_mode(self._mesh.compression, info.compression)
+        except UnknownCompressionError as error:
+            return _unknown_compression(error)
+        self._compression = reported_mode(mode, local=self._mesh.compression, remote=info.compression)
+        credentials = self._credentials
+        connect = self._mesh.encode_connect(user=credentials.user, password=credentials.password)
+        if not mode:
+            return self._send_info(info, self._compression, connect=connect)
+        self.output += connect + self._mesh.info_line(gossip_mode=self._gossip_mode, compression=mode)
+        return StartCompression(mode=mode, received=self._lines.take(), info_line=b"")
+
+    def _send_info(self, info: RouteInfo, compression: str, *, connect: bytes = b"") -> Failed | None:
+        key = self._mesh.claim(info, requested=self._expected[1] if self._expected is not None else None)
+        if isinstance(key, Rejection):
+            return Failed(rejection=key, text=key.reason.text)
+        self._info, self._key = info, key
+        info_line = self._mesh.info_line(gossip_mode=self._gossip_mode, compression=compression, key=key)
+        self.output += connect + info_line + b"PING\r\n"
+        return None
+
+    def _handle_accepted(self, verb: bytes, rest: bytes) -> Outcome:
+        if verb[:4] not in _ROUTE_OPS and verb not in _ROUTE_OPS:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected a route protocol operation, got {verb[:16]!r}")
+        return self._finish(rest)
+
+    def _finish(self, rest: bytes) -> Outcome:
+        assert self._info is not None and self._key is not None, "the peer's INFO must have been received"
+        # The peer may have connected to this server in the meantime.
+        rejection = self._mesh.check_duplicate(self._info, self._key)
+        if rejection is not None:
+            return Failed(rejection=rejection, text=rejection.reason.text)
+        return Established(
+            info=self._info,
+            key=self._key,
+            headers=self._info.headers,
+            rest=rest,
+            compression=self._compression or OFF,
+        )
+
+
+def check_credentials(expected: Credentials, connect: RouteConnect) -> bool | CheckPassword:
+    """Check the credentials in CONNECT. Return `CheckPassword` if a bcrypt check is needed."""
+    if not expected.user:
+        return True
+    from services.shared.identity.passwords import is_bcrypt, matches_plain
+
+    user = matches_plain(stored=expected.user, provided=connect.user)
+    if user and is_bcrypt(expected.password):
+        return CheckPassword(hash=expected.password, password=connect.password)
+    return matches_plain(stored=expected.password, provided=connect.password) and user
+
+
+class InboundHandshake:
+    """The accepting side of a handshake. `output` initially holds this server's INFO.
+
+    `cert_authorized` is the result of certificate authentication, or None to check credentials instead.
+    """
+
+    __slots__ = (
+        "_cert_authorized",
+        "_compression",
+        "_connect",
+        "_expected",
+        "_lines",
+        "_mesh",
+        "_pending_connect",
+        "output",
+    )
+
+    def __init__(self, mesh: Mesh, *, expected: Credentials, cert_authorized: bool | None = None) -> None:
+        self._mesh = mesh
+        self._expected = expected
+        self._cert_authorized = cert_authorized
+        self._lines = _LineBuffer()
+        self._connect: RouteConnect | None = None
+        self._pending_connect: RouteConnect | None = None
+        self._compression = ""
+        self.output = mesh.info_line()
+
+    def receive(self, data: bytes) -> Step:
+        """Process input and return the next step."""
+        lines = self._lines
+        lines.received += data
+        while (line := lines.next()) is not None:
+            verb, argument = line
+            step: Step
+            if self._connect is None:
+                step = self._authenticate(verb, argument)
+            else:
+                step = self._handle_info(self._connect, verb, argument)
+            if step is not None:
+                return step
+        return _too_long() if lines.is_too_long else None
+
+    def _authenticate(self, verb: bytes, argument: bytes) -> Outcome | CheckPassword | None:
+        if verb != b"CONNECT":
+            return _unauthorized()
+        try:
+            connect = parse_connect(argument)
+        except MalformedLineError as error:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"CONNECT: {error}")
+        if connect.lang:
+            text = "attempted to connect to route port"
+            return _reject(CloseReason.INCORRECT_PORT, text, err=text)
+        if connect.gateway:
+            text = f'Rejecting connection from gateway "{connect.gateway}" on the Route port'
+            return _reject(CloseReason.WRONG_GATEWAY, text, err=text)
+        authorized = (
+            self._cert_authorized if self._cert_authorized is not None else check_credentials(self._expected, connect)
+        )
+        if isinstance(authorized, CheckPassword):
+            self._pending_connect = connect
+            return authorized
+        return self._accept_connect(connect) if authorized else _unauthorized()
+
+    def on_password_checked(self, matches: bool) -> Step:
+        """Resume the handshake with the result of a bcrypt check."""
+        connect, self._pending_connect = self._pending_connect, None
+        assert connect is not None, "no password check is pending"
+        return (self._accept_connect(connect) if matches else _unauthorized()) or self.receive(b"")
+
+    def _accept_connect(self, connect: RouteConnect) -> Outcome | None:
+        rejection = self._mesh.negotiate_cluster_name(connect.cluster, dynamic=connect.cluster_dynamic, solicited=False)
+        if rejection is not None:
+            return Failed(rejection=rejection, text=rejection.text)
+        self._connect = connect
+        return None
+
+    def _handle_info(self, connect: RouteConnect, verb: bytes, argument: bytes) -> Step:
+        if verb[:4] in (b"PING", b"PONG"):
+            self.output += b"PONG\r\n" if verb[:4] == b"PING" else b""
+            return None
+        if verb == b"-ERR":
+            text = argument.decode(errors="replace")
+            return _reject(CloseReason.PARSE_ERROR, f"Route Error {text[:256]}")
+        if verb != b"INFO":
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"expected INFO, got {verb[:16]!r}")
+        try:
+            info = parse_info(argument)
+        except MalformedLineError as error:
+            return _reject(CloseReason.PROTOCOL_VIOLATION, f"INFO: {error}")
+        if not self._compression:
+            try:
+                mode = negotiate_mode(self._mesh.compression, info.compression)
+            except UnknownCompressionError as error:
+                return _unknown_compression(error)
+            self._compression = reported_mode(mode, local=self._mesh.compression, remote=info.compression)
+            if mode:
+                return StartCompression(
+                    mode=mode, received=self._lines.take(), info_line=self._mesh.info_line(compression=mode)
+                )
+        rejection = self._mesh.validate_peer(info, solicited=False)
+        if rejection is None and info.cluster:
+            rejection = self._mesh.negotiate_cluster_name(info.cluster, dynamic=info.cluster_dynamic, solicited=False)
+        if rejection is not None:
+            return Failed(rejection=rejection, text=rejection.text or rejection.reason.text)
+        key = self._mesh.requested_key(info)
+        return Established(
+            info=info,
+            key=key,
+            headers=info.headers and connect.headers,
+            rest=self._lines.received,
+            compression=self._compression,
+            connect=connect,
+        )
+
+
+def _unauthorized() -> Failed:
+    return _reject(CloseReason.AUTHENTICATION_FAILURE, "authentication error", err=errors.AUTHORIZATION_VIOLATION)
+
+
+def _unknown_compression(error: UnknownCompressionError) -> Failed:
+    text = f"unsupported route compression mode {error}"
+    return _reject(CloseReason.PROTOCOL_VIOLATION, text, err=text)
+
+
+def _too_long() -> Failed:
+    text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
+    return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)

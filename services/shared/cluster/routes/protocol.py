@@ -1,0 +1,224 @@
+"""Encoding and parsing of route INFO and CONNECT."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any, Final, Protocol
+
+from msgspec import Struct
+
+from services.shared.telemetry.redaction import repr_without
+
+SERVER_PROTOCOL: Final = 1
+"""Protocol 1 supports accounts and asynchronous INFO, but not cross-server message tracing."""
+
+LINE_BYTES_MAX: Final = 64 << 10
+"""Maximum length of INFO and CONNECT lines between servers."""
+
+GOSSIP_DEFAULT: Final = 0
+GOSSIP_DISABLED: Final = 1
+GOSSIP_OVERRIDE: Final = 2
+
+
+class MalformedLineError(ValueError):
+    """A peer sent an invalid INFO or CONNECT."""
+
+
+class RouteInfo(Struct, frozen=True, kw_only=True):
+    """A route peer's INFO. `fields` is the raw JSON object, which gossip forwards.
+
+    - `origins`: the leafnode origin capabilities `lnoc`, `lnocu` and `ln`.
+    - `throttles`: the peer applies stream backpressure to its publishers (natsfleet only).
+    - `is_legacy_jetstream`: a protocol 1 jetstream_node, which joined the mesh as a separate server.
+    """
+
+    server_id: str
+    server_name: str = ""
+    version: str = ""
+    host: str = ""
+    port: int = 0
+    ip: str = ""
+    cluster: str = ""
+    cluster_dynamic: bool = False
+    auth_required: bool = False
+    headers: bool = False
+    lame_duck: bool = False
+    connect_urls: tuple[str, ...] = ()
+    ws_connect_urls: tuple[str, ...] = ()
+    origins: tuple[bool, bool, bool] = (False, False, False)
+    leafnode_urls: tuple[str, ...] = ()
+    compression: str = ""
+    pool_size: int = 0
+    pool_index: int = 0
+    account: str = ""
+    account_request: str = ""
+    gossip_mode: int = GOSSIP_DEFAULT
+    supports_async_info: bool = True
+    throttles: bool = False
+    is_legacy_jetstream: bool = False
+    has_jetstream: bool = False
+    fields: Mapping[str, Any]
+
+    def runs_foreign_jetstream(self, domain: str) -> bool:
+        """Return whether the peer is a nats-server running JetStream in `domain`. An empty domain matches any."""
+        return self.fields.get("jetstream") is True and domain in ("", self.fields.get("domain"))
+
+
+class RouteConnect(Struct, frozen=True, kw_only=True):
+    """A route peer's CONNECT."""
+
+    name: str
+    cluster: str
+    cluster_dynamic: bool
+    headers: bool
+    user: str
+    password: str
+    lang: str
+    gateway: str
+
+    __repr__ = repr_without("password")
+
+
+def parse_info(text: bytes) -> RouteInfo:
+    """Parse the JSON of an INFO line, or raise MalformedLineError."""
+    fields = json_object(text)
+    reader = FieldReader(fields)
+    return RouteInfo(
+        server_id=reader.string("server_id"),
+        server_name=reader.string("server_name"),
+        version=reader.string("version"),
+        host=reader.string("host"),
+        port=reader.integer("port"),
+        ip=reader.string("ip"),
+        cluster=reader.string("cluster"),
+        cluster_dynamic=reader.boolean("cluster_dynamic"),
+        auth_required=reader.boolean("auth_required"),
+        headers=reader.boolean("headers"),
+        lame_duck=reader.boolean("ldm"),
+        connect_urls=reader.strings("connect_urls"),
+        ws_connect_urls=reader.strings("ws_connect_urls"),
+        leafnode_urls=reader.strings("leafnode_urls"),
+        origins=(reader.boolean("lnoc"), reader.boolean("lnocu"), reader.boolean("ln")),
+        compression=reader.string("compression"),
+        pool_size=reader.integer("route_pool_size"),
+        pool_index=reader.integer("route_pool_idx"),
+        account=reader.string("route_account"),
+        account_request=reader.string("route_acc_add_reqid"),
+        gossip_mode=reader.integer("gossip_mode"),
+        supports_async_info=reader.integer("proto") >= SERVER_PROTOCOL,
+        throttles=reader.boolean("throttles"),
+        is_legacy_jetstream=bool(reader.string("node_id")),
+        has_jetstream=reader.boolean("keeps_streams") or reader.boolean("jetstream"),
+        fields=fields,
+    )
+
+
+def parse_connect(text: bytes) -> RouteConnect:
+    """Parse the JSON of a CONNECT line, or raise MalformedLineError."""
+    reader = FieldReader(json_object(text))
+    return RouteConnect(
+        name=reader.string("name"),
+        cluster=reader.string("cluster"),
+        cluster_dynamic=reader.boolean("cluster_dynamic"),
+        headers=reader.boolean("headers"),
+        user=reader.string("user"),
+        password=reader.string("pass"),
+        lang=reader.string("lang"),
+        gateway=reader.string("gateway"),
+    )
+
+
+def render(verb: str, fields: Mapping[str, Any]) -> bytes:
+    """Encode a protocol line with a JSON argument, omitting empty optional fields."""
+    present = {
+        name: value for name, value in fields.items() if value not in ("", None, False, ()) or name in _ALWAYS_ENCODED
+    }
+    return f"{verb} {json.dumps(present, ensure_ascii=False, separators=(',', ':'))} \r\n".encode("utf-8", "replace")
+
+
+class ConnectingServer(Protocol):
+    """The server attributes sent in CONNECT."""
+
+    @property
+    def server_id(self) -> str:
+        """The server ID, sent as `name`."""
+
+    @property
+    def headers(self) -> bool:
+        """Whether the server supports message headers."""
+
+    @property
+    def tls(self) -> bool:
+        """Whether TLS is required."""
+
+
+def render_connect(
+    server: ConnectingServer, *, user: str, password: str, echo: bool, extra: Mapping[str, Any]
+) -> bytes:
+    """Encode a server's CONNECT. `extra` holds the route- or gateway-specific fields."""
+    return render(
+        "CONNECT",
+        {
+            "echo": echo,
+            "verbose": False,
+            "pedantic": False,
+            "user": user,
+            "pass": password,
+            "tls_required": server.tls,
+            "headers": server.headers,
+            "name": server.server_id,
+            **extra,
+        },
+    )
+
+
+_ALWAYS_ENCODED: Final = frozenset(("headers", "echo", "verbose", "pedantic", "tls_required"))
+
+
+class FieldReader:
+    """Typed access to JSON fields. A missing field gives the zero value; a wrong type raises MalformedLineError."""
+
+    __slots__ = ("_fields",)
+
+    def __init__(self, fields: Mapping[str, Any]) -> None:
+        self._fields = fields
+
+    def _get(self, name: str, default: object) -> object:
+        value = self._fields.get(name)
+        return default if value is None else value
+
+    def string(self, name: str) -> str:
+        value = self._get(name, "")
+        if not isinstance(value, str):
+            raise MalformedLineError(f"expected a string for {name!r}")
+        return value
+
+    def integer(self, name: str) -> int:
+        value = self._get(name, 0)
+        if not isinstance(value, int) or isinstance(value, bool):
+            raise MalformedLineError(f"expected an integer for {name!r}")
+        return value
+
+    def boolean(self, name: str) -> bool:
+        value = self._get(name, False)
+        if not isinstance(value, bool):
+            raise MalformedLineError(f"expected a boolean for {name!r}")
+        return value
+
+    def strings(self, name: str) -> tuple[str, ...]:
+        values = self._get(name, [])
+        if not isinstance(values, list) or not all(isinstance(value, str) for value in values):
+            raise MalformedLineError(f"expected a list of strings for {name!r}")
+        return tuple(values)
+
+
+def json_object(text: bytes) -> dict[str, Any]:
+    """Parse a JSON object, or raise MalformedLineError."""
+    try:
+        fields = json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise MalformedLineError(f"invalid JSON: {error}") from None
+    if not isinstance(fields, dict):
+        raise MalformedLineError("expected a JSON object")
+    return fields

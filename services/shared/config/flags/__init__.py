@@ -1,0 +1,1 @@
+"""Command-line flags that override the configuration file."""

@@ -1,0 +1,1 @@
+"""Conversion of account JWTs to account options."""

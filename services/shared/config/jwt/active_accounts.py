@@ -1,0 +1,75 @@
+"""Selects the resolver accounts to load (ADR-0026).
+
+An account is active if it was requested, has JetStream enabled, or is imported from by an active account. Other
+accounts stay on disk until a user connects.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from typing import Final
+
+from msgspec import Struct
+
+from services.shared.config.jwt.account_claims import build_account_options
+from services.shared.config.options.accounts import AccountOptions
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import decode_unverified, get_claim, get_objects, verify_jwt
+from services.shared.identity.nkeys import KeyKind, is_public
+
+CACHE_SIZE: Final = 1 << 14
+"""Number of parsed JWTs to cache. Signature verification dominates the cost of loading an account."""
+
+
+class AccountSummary(Struct, frozen=True, kw_only=True):
+    """Unverified summary of an account JWT. `expires_s` is a Unix timestamp.
+
+    `imports_from` contains only valid account keys, because they are inserted into subjects and URLs.
+    """
+
+    expires_s: float = math.inf
+    has_streams: bool = False
+    imports_from: tuple[str, ...] = ()
+
+
+@lru_cache(maxsize=CACHE_SIZE)
+def summarize_account(token: str) -> AccountSummary:
+    """Summarize a JWT without verifying it. A malformed token gives an empty summary."""
+    try:
+        payload = decode_unverified(token)
+        nats = payload["nats"]
+        limits = get_claim(nats, "limits", dict)
+        exporters = [get_claim(imported, "account", str) for imported in get_objects(nats, "imports")]
+        return AccountSummary(
+            expires_s=get_claim(payload, "exp", int) or math.inf,
+            has_streams=bool(limits.get("mem_storage") or limits.get("disk_storage")),
+            imports_from=tuple(name for name in dict.fromkeys(exporters) if is_public(name, KeyKind.ACCOUNT)),
+        )
+    except (ClaimsError, IndexError):
+        return AccountSummary()
+
+
+@lru_cache(maxsize=CACHE_SIZE)
+def parse_account_jwt(token: str) -> AccountOptions:
+    """Verify and parse an account JWT. Raise ClaimsError if it is invalid or unsupported."""
+    return build_account_options(verify_jwt(token, "account"), jwt=token)
+
+
+def find_exporters(accounts: Iterable[AccountOptions]) -> set[str]:
+    """Return the names of the accounts that `accounts` import from."""
+    streams = {imported.account for account in accounts for imported in account.stream_imports}
+    return streams | {imported.account for account in accounts for imported in account.service_imports}
+
+
+def find_active_accounts(tokens: Mapping[str, str], requested: Iterable[str]) -> set[str]:
+    """Return the accounts in `tokens` that must be loaded, given the `requested` ones."""
+    active: set[str] = set()
+    pending = [*requested, *(account for account, token in tokens.items() if summarize_account(token).has_streams)]
+    while pending:
+        account = pending.pop()
+        if account not in active and account in tokens:
+            active.add(account)
+            pending += summarize_account(tokens[account]).imports_from
+    return active

@@ -1,0 +1,1 @@
+"""Comparison of old and new options on a configuration reload."""

@@ -1,0 +1,93 @@
+"""Reload rules for the `leafnodes` block.
+
+The listener and the settings advertised to connected leafnodes cannot change. Authorization and remotes can. Remotes
+are matched by `identity`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+from services.shared.config.units import format_duration
+from services.shared.config.urls.leafnodes import redact_leaf_url
+from services.shared.wire.quote import quote
+
+_NONE: Final = LeafnodesOptions()
+_GLOBAL_ACCOUNT: Final = "$G"
+
+
+def _format_bool(value: bool) -> str:
+    return "true" if value else "false"
+
+
+_NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[LeafnodesOptions], str]], ...]] = (
+    ("Host", lambda leafnodes: leafnodes.host if leafnodes.port else ""),
+    ("Port", lambda leafnodes: str(leafnodes.port)),
+    ("Advertise", lambda leafnodes: leafnodes.advertise),
+    ("NoAdvertise", lambda leafnodes: _format_bool(leafnodes.no_advertise)),
+    ("MinVersion", lambda leafnodes: leafnodes.min_version),
+    ("IsolateLeafnodeInterest", lambda leafnodes: _format_bool(leafnodes.isolate)),
+)
+
+
+def check_leafnodes_reload(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -> str:
+    """Return why the block cannot be reloaded, or an empty string if it can."""
+    for name, render in _NOT_RELOADABLE:
+        before, after = render(old or _NONE), render(new or _NONE)
+        if before != after:
+            return f'config reload not supported for LeafNode: field "{name}": old={before}, new={after}'
+    return ""
+
+
+def leafnode_lines(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -> Iterator[str]:
+    """Yield log lines for the changes. New remotes are logged later, when they connect."""
+    before, after = old or _NONE, new or _NONE
+    if _auth_options(before) != _auth_options(after):
+        yield "Reloaded: LeafNode authorization"
+    if before.compression != after.compression:
+        yield f"Reloaded: LeafNode Compression value is: {_format_compression(after.compression)}"
+    for name, old_ns, new_ns in (
+        ("ReconnectInterval", before.reconnect_ns, after.reconnect_ns),
+        ("DialTimeout", before.dial_timeout_ns, after.dial_timeout_ns),
+        ("WriteDeadline", before.write_deadline_ns, after.write_deadline_ns),
+    ):
+        if old_ns != new_ns:
+            yield f"Reloaded: LeafNode {name} value is: {format_duration(new_ns)}"
+    if before.write_timeout != after.write_timeout:
+        yield f"Reloaded: LeafNode WriteTimeout value is: {after.write_timeout}"
+    if before.tls != after.tls:
+        yield "Reloaded: LeafNode tls"
+    new_remotes = {remote.identity: remote for remote in after.remotes}
+    for remote in before.remotes:
+        yield from _remote_lines(remote, new_remotes.get(remote.identity))
+
+
+def _auth_options(leafnodes: LeafnodesOptions) -> tuple[object, ...]:
+    return leafnodes.users, leafnodes.account, leafnodes.auth_timeout_ns
+
+
+def _remote_lines(old: RemoteOptions, new: RemoteOptions | None) -> Iterator[str]:
+    urls = " ".join(quote(redact_leaf_url(url)) for url in old.urls)
+    name = f"Reloaded: LeafNode Remote urls=[{urls}], account={quote(old.account or _GLOBAL_ACCOUNT)}"
+    if new is None:
+        yield f"{name} removed"
+        return
+    if old.compression != new.compression:
+        yield f"{name} Compression value is: {_format_compression(new.compression)}"
+    if old.disabled != new.disabled:
+        yield f"{name} Disabled value is: {_format_bool(new.disabled)}"
+    others = [
+        field_name.removesuffix("_ns")
+        for field_name in RemoteOptions.__struct_fields__
+        if field_name not in ("compression", "disabled") and getattr(old, field_name) != getattr(new, field_name)
+    ]
+    if others:
+        yield f"{name} changed: {', '.join(others)}"
+
+
+def _format_compression(compression: CompressionOptions) -> str:
+    thresholds = compression.rtt_thresholds_ns if compression.mode == "s2_auto" else ()
+    return f"{{{compression.mode} [{' '.join(map(format_duration, thresholds))}]}}"

@@ -1,0 +1,1 @@
+"""Validation of each configuration block and its conversion to options."""

@@ -1,0 +1,174 @@
+"""Schema of the `accounts` block."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.shared.config.errors import OptionError, Position
+from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.options.accounts import AccountJetStream, AccountLimits, AccountOptions
+from services.shared.config.options.authorization import UserOptions
+from services.shared.config.schema.authorization import parse_users, register_users, with_default_permissions
+from services.shared.config.schema.mappings import parse_mappings
+from services.shared.config.schema.permissions import parse_permissions
+from services.shared.config.schema.rules import (
+    INT32_MAX,
+    Entry,
+    SchemaContext,
+    as_integer,
+    as_string,
+    format_value,
+    go_type,
+    read_block,
+    table,
+    unknown_field,
+)
+from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+from services.shared.config.syntax.parser import ConfigMap, Value
+from services.shared.identity.permissions import Permissions
+from services.shared.wire.quote import quote
+
+GLOBAL_ACCOUNT: Final = "$G"
+
+
+def parse_accounts(entry: Entry) -> tuple[AccountOptions, ...]:
+    """Parse a map of accounts, or an array of names of empty accounts."""
+    match entry.value.data:
+        case list():
+            return _parse_name_list(entry.value.data)
+        case dict():
+            parsed = _parse_account_map(entry.value.data, entry.context)
+            _check_imports_exports(parsed, entry)
+            return parsed
+        case other:
+            raise entry.error(f"Expected accounts to be a map or an array of names, got {go_type(other)}")
+
+
+def _parse_name_list(elements: list[Value]) -> tuple[AccountOptions, ...]:
+    names: list[str] = []
+    for element in elements:
+        name = as_string(element)
+        _check_name(name, at=element.at)
+        if name in names:
+            raise OptionError(f"Duplicate Account Entry: {name}", at=element.at)
+        names.append(name)
+    return tuple(AccountOptions(name=name) for name in names)
+
+
+def _parse_account_map(block: ConfigMap, context: SchemaContext) -> tuple[AccountOptions, ...]:
+    parsed: list[AccountOptions] = []
+    for name, value in block.items():
+        try:
+            if not isinstance(value.data, dict):
+                raise OptionError("Expected map entries for accounts", at=value.at)
+            _check_name(name, at=value.at)
+            parsed.append(_account(name, value.data, context))
+        except OptionError as error:
+            context.diagnostics.add_error(error.message, at=error.at)
+    return tuple(parsed)
+
+
+def _check_imports_exports(parsed: tuple[AccountOptions, ...], entry: Entry) -> None:
+    """Validate imports and exports together. Like nats-server, report errors at the position of the block."""
+    if not any(
+        account.stream_exports or account.service_exports or account.stream_imports or account.service_imports
+        for account in parsed
+    ):
+        return
+    from services.shared.config.import_validation import find_import_export_errors
+
+    for error in find_import_export_errors(parsed):
+        entry.context.diagnostics.add_error(error, at=entry.value.at)
+
+
+def _check_name(name: str, *, at: Position) -> None:
+    if name == GLOBAL_ACCOUNT:
+        raise OptionError(f"{quote(name)} is a Reserved Account", at=at)
+
+
+def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOptions:
+    fields = read_block(block, _RULES, context, unknown=_unknown)
+    default = fields.pop("default_permissions", None)
+    account = apply_fields(AccountOptions(name=name), fields)
+    if isinstance(default, Permissions):
+        account = replace(account, users=with_default_permissions(account.users, default))
+    return account
+
+
+def _unknown(entry: Entry) -> None:
+    reject_unsupported("account", entry)
+    if not is_disabled("account", entry):
+        unknown_field(entry)
+
+
+def _nkey(entry: Entry) -> str:
+    from services.shared.identity.nkeys import KeyKind, is_public
+
+    data = entry.value.data
+    if isinstance(data, str) and is_public(data, KeyKind.ACCOUNT):
+        return data
+    seen = quote(data) if isinstance(data, str) else format_value(data)
+    raise entry.error(f"Not a valid public nkey for an account: {seen}")
+
+
+def _users(entry: Entry) -> tuple[UserOptions, ...]:
+    parsed = parse_users(entry)
+    if parsed and entry.context.single_identity:
+        raise entry.error(f"Can not have a {entry.context.single_identity} and accounts")
+    register_users(parsed, at=entry.value.at, context=entry.context)
+    return parsed
+
+
+def _limits(entry: Entry) -> AccountLimits:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected account limits to be a map/struct, got {format_value(entry.value.data)}")
+    fields: Fields = read_block(entry.value.data, _LIMIT_RULES, entry.context, unknown=_unknown_limit)
+    return apply_fields(AccountLimits(), fields)
+
+
+def _unknown_limit(entry: Entry) -> None:
+    if not entry.value.referenced:
+        raise entry.error(f"Unknown field {quote(entry.key)} parsing account limits")
+
+
+def _limit(entry: Entry) -> int:
+    """Clamp a limit to 32 bits, as nats-server stores it."""
+    return min(as_integer(entry.value), INT32_MAX)
+
+
+def _jetstream(entry: Entry) -> AccountJetStream | None:
+    from services.shared.config.schema.jetstream import parse_account_jetstream
+
+    return parse_account_jetstream(entry)
+
+
+def _exports(entry: Entry) -> Fields:
+    from services.shared.config.schema.imports_exports import parse_exports
+
+    return parse_exports(entry)
+
+
+def _imports(entry: Entry) -> Fields:
+    from services.shared.config.schema.imports_exports import parse_imports
+
+    return parse_imports(entry)
+
+
+_RULES: Final = table(
+    ("nkey", "nkey", _nkey),
+    ("users", "users", _users),
+    ("limits", "limits", _limits),
+    ("jetstream", "jetstream", _jetstream),
+    ("mappings maps", "mappings", parse_mappings),
+    ("exports", "*", _exports),
+    ("imports", "*", _imports),
+    ("default_permissions", "default_permissions", parse_permissions),
+)
+_LIMIT_RULES: Final = table(
+    ("max_connections max_conn", "max_connections", _limit),
+    ("max_subscriptions max_subs", "max_subscriptions", _limit),
+    ("max_payload max_pay", "max_payload_bytes", _limit),
+    ("max_leafnodes max_leafs", "max_leafnodes", _limit),
+)

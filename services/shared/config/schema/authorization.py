@@ -1,0 +1,167 @@
+"""Schema of the `authorization` block and of user lists.
+
+Usernames and nkeys must be unique across the whole file.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from services.shared.config.errors import OptionError, Position
+from services.shared.config.nested_fields import apply_fields
+from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from services.shared.config.schema.permissions import parse_permissions
+from services.shared.config.schema.rules import (
+    Entry,
+    SchemaContext,
+    as_map,
+    boolean,
+    format_value,
+    go_type,
+    last_position,
+    read_block,
+    seconds_or_duration,
+    string,
+    table,
+    unknown_field,
+    warn_high_timeout,
+)
+from services.shared.config.schema.unsupported import reject_unsupported
+from services.shared.config.syntax.parser import Value
+from services.shared.identity.permissions import Permissions
+from services.shared.wire.quote import quote
+
+CONNECTION_TYPES: Final = frozenset(
+    ("STANDARD", "WEBSOCKET", "LEAFNODE", "LEAFNODE_WS", "MQTT", "MQTT_WS", "IN_PROCESS")
+)
+
+
+def parse_authorization(entry: Entry) -> AuthorizationOptions:
+    """Parse the `authorization` block and apply its default permissions to the users."""
+    block = as_map(entry.value)
+    fields = read_block(block, _RULES, entry.context, unknown=_unknown)
+    has_users = "users" in fields or bool(entry.context.users or entry.context.nkeys)
+    options = apply_fields(AuthorizationOptions(defined=True), fields)
+    if (options.user or options.password) and options.token:
+        raise entry.error("Cannot have a user/pass and token")
+    if has_users and options.user:
+        raise entry.error("Can not have a single user/pass and a users array")
+    if has_users and options.token:
+        raise entry.error("Can not have a token and a users array")
+    if options.user or options.token:
+        entry.context.single_identity = "single user/pass" if options.user else "token"
+    register_users(options.users, at=entry.value.at, context=entry.context)
+    return replace(options, users=with_default_permissions(options.users, options.permissions))
+
+
+def parse_users(entry: Entry) -> tuple[UserOptions, ...]:
+    """Parse a `users` array, reporting each invalid entry."""
+    if not isinstance(entry.value.data, list):
+        raise entry.error(f"Expected users field to be an array, got {format_value(entry.value.data)}")
+    parsed: list[UserOptions] = []
+    for element in entry.value.data:
+        try:
+            user = _user(element, entry.context)
+            if user is not None:
+                parsed.append(user)
+        except OptionError as error:
+            entry.context.diagnostics.add_error(error.message, at=error.at)
+    return tuple(parsed)
+
+
+def register_users(parsed: tuple[UserOptions, ...], *, at: Position, context: SchemaContext) -> None:
+    """Record usernames and nkeys, rejecting duplicates."""
+    for user in parsed:
+        kind, name, seen = ("nkey", user.nkey, context.nkeys) if user.nkey else ("user", user.user, context.users)
+        if name in seen:
+            raise OptionError(f"Duplicate {kind} {quote(name)} detected", at=at)
+        seen.add(name)
+
+
+def with_default_permissions(parsed: tuple[UserOptions, ...], default: Permissions | None) -> tuple[UserOptions, ...]:
+    """Apply `default` to users that have no permissions."""
+    if default is None:
+        return parsed
+    return tuple(user if user.permissions is not None else replace(user, permissions=default) for user in parsed)
+
+
+def _user(element: Value, context: SchemaContext) -> UserOptions | None:
+    """Parse one user. Return None if the entry has errors and no usable name."""
+    if not isinstance(element.data, dict):
+        raise OptionError(f"Expected user entry to be a map/struct, got {format_value(element.data)}", at=element.at)
+    errors_before = context.diagnostics.error_count
+    user = apply_fields(UserOptions(), read_block(element.data, _USER_RULES, context))
+    if context.diagnostics.error_count > errors_before:
+        return user if user.user or user.nkey else None
+    at = last_position(element.data, element.at)
+    if not user.user and not user.nkey:
+        raise OptionError("User entry requires a user", at=at)
+    if not user.nkey:
+        return user
+    if not _is_user_key(user.nkey):
+        raise OptionError("Not a valid public nkey for a user", at=at)
+    if user.user or user.password:
+        raise OptionError("Nkey users do not take usernames or passwords", at=at)
+    return user
+
+
+def _is_user_key(text: str) -> bool:
+    from services.shared.identity.nkeys import KeyKind, is_public
+
+    return is_public(text, KeyKind.USER)
+
+
+def _unknown(entry: Entry) -> None:
+    reject_unsupported("authorization", entry)
+    unknown_field(entry)
+
+
+def parse_auth_timeout(entry: Entry) -> int:
+    """Return the auth timeout in nanoseconds."""
+    timeout_ns = seconds_or_duration(entry, block_name="authorization")
+    warn_high_timeout(entry, timeout_ns=timeout_ns)
+    return timeout_ns
+
+
+def _connection_types(entry: Entry) -> tuple[str, ...]:
+    match entry.value.data:
+        case str():
+            names = [entry.value.data]
+        case list():
+            names = [_connection_type(element) for element in entry.value.data]
+        case other:
+            raise entry.error(f"error parsing allowed connection types: unsupported type {go_type(other)}")
+    types = tuple(name.upper() for name in names)
+    unknown = [name for name in types if name not in CONNECTION_TYPES]
+    if unknown:
+        raise entry.error(f"invalid connection types [{' '.join(map(quote, unknown))}]")
+    return types
+
+
+def _connection_type(element: Value) -> str:
+    if isinstance(element.data, str):
+        return element.data
+    raise OptionError(
+        f"error parsing allowed connection types: unsupported type in array {go_type(element.data)}", at=element.at
+    )
+
+
+_USER_RULES: Final = table(
+    ("user username", "user", string),
+    ("password pass", "password", string),
+    ("nkey", "nkey", string),
+    ("permissions permission authorization", "permissions", parse_permissions),
+    ("allowed_connection_types connection_types clients", "connection_types", _connection_types),
+    ("proxy_required", "proxy_required", boolean),
+)
+_RULES: Final = table(
+    ("user username", "user", string),
+    ("password pass", "password", string),
+    ("token", "token", string),
+    ("timeout", "timeout_ns", parse_auth_timeout),
+    ("users", "users", parse_users),
+    ("default_permissions default_permission permissions", "permissions", parse_permissions),
+    ("proxy_required", "proxy_required", boolean),
+)

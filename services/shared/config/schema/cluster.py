@@ -1,0 +1,169 @@
+"""Schema of the `cluster` block."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.shared.config.errors import OptionError
+from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.options.cluster import ROUTE_PING_INTERVAL_MAX_NS, ClusterOptions
+from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.rules import (
+    Entry,
+    as_list,
+    as_map,
+    as_string,
+    boolean,
+    duration,
+    go_type,
+    host_port,
+    integer,
+    read_block,
+    seconds_or_duration,
+    string,
+    table,
+    write_timeout,
+)
+from services.shared.config.units import format_duration
+from services.shared.config.urls.routes import parse_route_url, redact_route_url
+from services.shared.identity.permissions import Permissions
+
+POOL_SIZE_MAX: Final = 64
+"""Maximum routes per peer. Each one uses resources on both servers."""
+
+_NOT_FOR_ROUTES: Final = (
+    ("users", "allow multiple users"),
+    ("token", "support tokens"),
+    ("auth_callout", "support callouts"),
+)
+
+
+def parse_cluster(entry: Entry) -> ClusterOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected map to define cluster, got {go_type(entry.value.data)}")
+    return apply_fields(ClusterOptions(), read_block(entry.value.data, _RULES, entry.context))
+
+
+def _listen(entry: Entry) -> Fields:
+    host, port = host_port(entry)
+    return {"host": host or ClusterOptions().host, "port": port}
+
+
+def _name(entry: Entry) -> str:
+    name = string(entry)
+    if " " in name:
+        raise entry.error("cluster name cannot contain spaces")
+    if name == "_":
+        raise entry.error("cluster name is reserved")
+    return name
+
+
+def _routes(entry: Entry) -> tuple[str, ...]:
+    routes: list[str] = []
+    for element in as_list(entry.value):
+        text = as_string(element)
+        try:
+            parse_route_url(text)
+        except ValueError as error:
+            raise OptionError(str(error), at=element.at) from None
+        if text in routes:
+            entry.context.diagnostics.warn(redact_route_url(text), "Duplicate route entry detected", at=element.at)
+            continue
+        routes.append(text)
+    return tuple(routes)
+
+
+def _authorization(entry: Entry) -> Fields:
+    block = as_map(entry.value)
+    for name, reason in _NOT_FOR_ROUTES:
+        if name in {key.lower() for key in block}:
+            raise entry.error(f"Cluster authorization does not {reason}")
+    if "permissions" in {key.lower() for key in block}:
+        entry.context.diagnostics.warn(
+            entry.key, 'setting "permissions" within cluster authorization block is deprecated', at=entry.value.at
+        )
+    return read_block(block, _AUTHORIZATION_RULES, entry.context)
+
+
+def _permissions(entry: Entry) -> Permissions:
+    from services.shared.config.schema.permissions import parse_permissions
+
+    parsed = parse_permissions(entry)
+    if parsed.responses is not None:
+        raise entry.error("allow_responses is not supported in cluster permissions")
+    return parsed
+
+
+def _timeout(entry: Entry) -> int:
+    return seconds_or_duration(entry, block_name="authorization")
+
+
+def _compression(entry: Entry) -> CompressionOptions:
+    from services.shared.config.schema.compression import parse_compression
+
+    return parse_compression(entry, default="accept", on="s2_fast")
+
+
+def _tls(entry: Entry) -> TlsOptions:
+    from services.shared.config.schema.tls import parse_tls
+
+    return parse_tls(entry, between_servers=True)
+
+
+def _retries(entry: Entry) -> int:
+    return max(0, integer(entry))
+
+
+def _ping_interval(entry: Entry) -> int:
+    interval = duration(entry)
+    if interval > ROUTE_PING_INTERVAL_MAX_NS:
+        longest = format_duration(ROUTE_PING_INTERVAL_MAX_NS)
+        text = f"Cluster 'ping_interval' will reset to {longest} which is the max for routes"
+        entry.context.diagnostics.warn_value(text, at=entry.value.at)
+    return interval
+
+
+def _pool_size(entry: Entry) -> int:
+    """Parse `pool_size`: 0 selects the default, and a negative value disables pooling."""
+    size = integer(entry) or ClusterOptions().pool_size
+    if size > POOL_SIZE_MAX:
+        raise entry.error(f"pool_size of {size} is too large: at most {POOL_SIZE_MAX} connections")
+    return max(size, -1)
+
+
+def _accounts(entry: Entry) -> tuple[str, ...]:
+    if isinstance(entry.value.data, str):
+        return (entry.value.data,)
+    if not isinstance(entry.value.data, list):
+        raise entry.error(f"error parsing accounts: unsupported type {go_type(entry.value.data)}")
+    return tuple(as_string(element) for element in entry.value.data)
+
+
+_RULES: Final = table(
+    ("name", "name", _name),
+    ("listen", "*", _listen),
+    ("host net", "host", string),
+    ("port", "port", integer),
+    ("cluster_advertise advertise", "advertise", string),
+    ("no_advertise", "no_advertise", boolean),
+    ("authorization authentication", "*", _authorization),
+    ("routes", "routes", _routes),
+    ("connect_retries", "connect_retries", _retries),
+    ("connect_backoff", "connect_backoff", boolean),
+    ("ping_interval", "ping_interval_ns", _ping_interval),
+    ("ping_max", "ping_max", integer),
+    ("write_deadline", "write_deadline_ns", duration),
+    ("write_timeout", "write_timeout", write_timeout),
+    ("pool_size", "pool_size", _pool_size),
+    ("accounts", "accounts", _accounts),
+    ("compression", "compression", _compression),
+    ("tls", "tls", _tls),
+    ("permissions", "permissions", _permissions),
+)
+_AUTHORIZATION_RULES: Final = table(
+    ("user username", "user", string),
+    ("password pass", "password", string),
+    ("timeout", "auth_timeout_ns", _timeout),
+    ("permissions", "permissions", _permissions),
+)

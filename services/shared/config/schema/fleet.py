@@ -1,0 +1,98 @@
+"""Schema of the `fleet` block, which is specific to natsfleet."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+from urllib.parse import urlsplit
+
+from services.shared.config.nested_fields import apply_fields
+from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
+from services.shared.config.schema.rules import Entry, boolean, go_type, integer, read_block, string, table
+from services.shared.wire.quote import quote
+
+ENGINE_THREADS_MAX: Final = 64
+ROUTERS_MAX: Final = 64
+TOKEN_CHARS_MIN: Final = 16
+SOCKET_PATH_BYTES_MAX: Final = 107
+
+
+def parse_fleet(entry: Entry) -> FleetOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected fleet to be a map, got {go_type(entry.value.data)}")
+    return apply_fields(FleetOptions(), read_block(entry.value.data, _RULES, entry.context))
+
+
+def _client_token(entry: Entry) -> str:
+    if not (token := string(entry)):
+        raise entry.error("client_token must not be empty")
+    return token
+
+
+def _pending_bytes_max(entry: Entry) -> int:
+    size = integer(entry)
+    if size < 0:
+        raise entry.error(f"pending_bytes_max must be a size such as 2GB, or 0 for automatic, got {size}")
+    return size
+
+
+def _engine_threads(entry: Entry) -> int:
+    count = integer(entry)
+    if not 0 <= count <= ENGINE_THREADS_MAX:
+        raise entry.error(f"engine_threads must be 1 to {ENGINE_THREADS_MAX}, or 0 for automatic, got {count}")
+    return count
+
+
+def _routers(entry: Entry) -> int:
+    count = integer(entry)
+    if not 1 <= count <= ROUTERS_MAX:
+        raise entry.error(f"routers must be 1 to {ROUTERS_MAX}, got {count}")
+    return count
+
+
+def _role_link(entry: Entry) -> RoleLinkOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected role_link to be a map, got {go_type(entry.value.data)}")
+    link = apply_fields(RoleLinkOptions(), read_block(entry.value.data, _LINK_RULES, entry.context))
+    if link.listen is not None and link.address is None:
+        raise entry.error("role_link has listen but no address, which the other roles connect to")
+    if not link.token and any(address is not None and not address.path for address in (link.address, link.listen)):
+        raise entry.error("role_link needs a token on a TCP address")
+    return link
+
+
+def _link_address(entry: Entry) -> LinkAddress:
+    text = string(entry)
+    if text.startswith("unix:"):
+        path = text.removeprefix("unix:")
+        if not 0 < len(path.encode()) <= SOCKET_PATH_BYTES_MAX:
+            raise entry.error(f"{entry.key} must be a socket path of 1 to {SOCKET_PATH_BYTES_MAX} bytes")
+        return LinkAddress(path=path)
+    with suppress(ValueError):
+        parts = urlsplit(f"//{text}")
+        if parts.hostname and parts.port and not parts.path:
+            return LinkAddress(host=parts.hostname, port=parts.port)
+    raise entry.error(f'{entry.key} must be "host:port" or "unix:PATH", got {quote(text)}')
+
+
+def _link_token(entry: Entry) -> str:
+    token = string(entry)
+    if len(token) < TOKEN_CHARS_MIN:
+        raise entry.error(f"the role_link token needs at least {TOKEN_CHARS_MIN} characters")
+    return token
+
+
+_LINK_RULES: Final = table(
+    ("address", "address", _link_address),
+    ("listen", "listen", _link_address),
+    ("token", "token", _link_token),
+)
+_RULES: Final = table(
+    ("routers", "routers", _routers),
+    ("pending_bytes_max", "pending_bytes_max", _pending_bytes_max),
+    ("engine_threads", "engine_threads", _engine_threads),
+    ("data_dir", "data_dir", string),
+    ("client_token", "client_token", _client_token),
+    ("monitor_hub", "monitor_hub", boolean),
+    ("role_link", "role_link", _role_link),
+)

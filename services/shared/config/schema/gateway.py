@@ -1,0 +1,144 @@
+"""Schema of the `gateway` block."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.shared.config.errors import OptionError
+from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.options.gateway import GatewayOptions, RemoteGatewayOptions
+from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.rules import (
+    Entry,
+    as_list,
+    as_map,
+    as_string,
+    boolean,
+    duration,
+    go_type,
+    host_port,
+    integer,
+    read_block,
+    seconds_or_duration,
+    string,
+    table,
+    unknown_field,
+    write_timeout,
+)
+from services.shared.config.syntax.parser import Value
+from services.shared.config.urls.routes import parse_gateway_url, redact_route_url
+
+_NOT_FOR_GATEWAYS: Final = (
+    ("users", "allow multiple users"),
+    ("token", "support tokens"),
+    ("auth_callout", "support callouts"),
+)
+
+
+def parse_gateway(entry: Entry) -> GatewayOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected gateway to be a map, got {go_type(entry.value.data)}")
+    return apply_fields(GatewayOptions(), read_block(entry.value.data, _RULES, entry.context))
+
+
+def _listen(entry: Entry) -> Fields:
+    host, port = host_port(entry)
+    return {"host": host or GatewayOptions().host, "port": port}
+
+
+def _name(entry: Entry) -> str:
+    name = string(entry)
+    if " " in name:
+        raise entry.error("gateway name cannot contain spaces")
+    return name
+
+
+def _authorization(entry: Entry) -> Fields:
+    block = as_map(entry.value)
+    for name, reason in _NOT_FOR_GATEWAYS:
+        if name in {key.lower() for key in block}:
+            raise entry.error(f"Gateway authorization does not {reason}")
+    return read_block(block, _AUTHORIZATION_RULES, entry.context, unknown=unknown_field)
+
+
+def _timeout(entry: Entry) -> int:
+    return seconds_or_duration(entry, block_name="authorization")
+
+
+def _tls(entry: Entry) -> TlsOptions:
+    from services.shared.config.schema.tls import parse_tls
+
+    return parse_tls(entry, between_servers=True)
+
+
+def _retries(entry: Entry) -> int:
+    return max(0, integer(entry))
+
+
+def _gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
+    if not isinstance(entry.value.data, list):
+        raise entry.error(f"Expected gateways field to be an array, got {go_type(entry.value.data)}")
+    return tuple(_remote(entry, element) for element in as_list(entry.value))
+
+
+def _remote(entry: Entry, element: Value) -> RemoteGatewayOptions:
+    if not isinstance(element.data, dict):
+        raise OptionError(f"Expected gateway entry to be a map, got {go_type(element.data)}", at=element.at)
+    fields = read_block(element.data, _REMOTE_RULES, entry.context, unknown=_unknown_in_remote)
+    return apply_fields(RemoteGatewayOptions(), fields)
+
+
+def _unknown_in_remote(entry: Entry) -> None:
+    unknown_field(entry)
+
+
+def _url(entry: Entry) -> tuple[str, ...]:
+    return (_check_url(entry.value),)
+
+
+def _urls(entry: Entry) -> tuple[str, ...]:
+    urls: list[str] = []
+    for element in as_list(entry.value):
+        text = _check_url(element)
+        if text in urls:
+            entry.context.diagnostics.warn(redact_route_url(text), "Duplicate gateway entry detected", at=element.at)
+            continue
+        urls.append(text)
+    return tuple(urls)
+
+
+def _check_url(value: Value) -> str:
+    text = as_string(value)
+    try:
+        parse_gateway_url(text)
+    except ValueError as error:
+        raise OptionError(str(error), at=value.at) from None
+    return text
+
+
+_RULES: Final = table(
+    ("name", "name", _name),
+    ("listen", "*", _listen),
+    ("host net", "host", string),
+    ("port", "port", integer),
+    ("advertise", "advertise", string),
+    ("authorization", "*", _authorization),
+    ("connect_retries", "connect_retries", _retries),
+    ("connect_backoff", "connect_backoff", boolean),
+    ("write_deadline", "write_deadline_ns", duration),
+    ("write_timeout", "write_timeout", write_timeout),
+    ("reject_unknown reject_unknown_cluster", "reject_unknown", boolean),
+    ("gateways", "gateways", _gateways),
+    ("tls", "tls", _tls),
+)
+_REMOTE_RULES: Final = table(
+    ("name", "name", string),
+    ("url", "urls", _url),
+    ("urls", "urls", _urls),
+    ("tls", "tls", _tls),
+)
+_AUTHORIZATION_RULES: Final = table(
+    ("user username", "user", string),
+    ("password pass", "password", string),
+    ("timeout", "auth_timeout_ns", _timeout),
+)

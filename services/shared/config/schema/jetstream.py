@@ -1,0 +1,210 @@
+"""Schema of the server and account `jetstream` blocks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from types import MappingProxyType
+from typing import Final
+
+from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.options.accounts import AccountJetStream
+from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
+from services.shared.config.options.node import DomainOptions
+from services.shared.config.schema.rules import (
+    Entry,
+    boolean,
+    duration,
+    go_type,
+    integer,
+    read_block,
+    string,
+    table,
+    unknown_field,
+)
+from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+from services.shared.wire.quote import quote
+
+_SWITCHES: Final = {"enabled": True, "enable": True, "disabled": False, "disable": False}
+_UNITS: Final = {unit: 1024**power for power, unit in enumerate("KMGT", start=1)}
+_ALWAYS: Final = "always"
+_CIPHERS: Final = {"chacha": "chachapoly", "chachapoly": "chachapoly", "aes": "aes"}
+
+
+def parse_jetstream(entry: Entry) -> Fields:
+    """Parse the server's `jetstream` option into top-level fields."""
+    switch = _switch(entry, name="JetStream")
+    if switch is not None:
+        return {"jetstream": JetStreamOptions() if switch else None, "jetstream_disabled": not switch}
+    fields = read_block(entry.value.data, _RULES, entry.context, unknown=_unknown)  # type: ignore[arg-type]
+    top = {"store_dir": fields.pop("store_dir")} if "store_dir" in fields else {}
+    enabled = fields.pop("enabled", True)
+    domain = DomainOptions(name=str(fields.get("domain", "")), extension_hint=str(fields.pop("extension_hint", "")))
+    return {
+        **top,
+        "js_domain": domain,
+        "jetstream_disabled": not enabled,
+        "jetstream": apply_fields(JetStreamOptions(), fields) if enabled else None,
+    }
+
+
+def parse_default_js_domain(entry: Entry) -> Mapping[str, str]:
+    """Parse the default domains of accounts that have no JetStream on this server."""
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"error default_js_domain config: unsupported type {go_type(entry.value.data)}")
+    domains = {}
+    for account, value in entry.value.data.items():
+        if not isinstance(value.data, str):
+            raise entry.error(f"interface conversion: interface {{}} is {go_type(value.data)}, not string")
+        domains[account] = value.data
+    return MappingProxyType(domains)
+
+
+def parse_account_jetstream(entry: Entry) -> AccountJetStream | None:
+    """Parse an account's JetStream limits. Return None if JetStream is disabled for it."""
+    switch = _switch(entry, name="JetStream")
+    if switch is not None:
+        return AccountJetStream() if switch else None
+    fields = read_block(entry.value.data, _ACCOUNT_RULES, entry.context, unknown=_unknown_in_account)  # type: ignore[arg-type]
+    return apply_fields(AccountJetStream(), fields)
+
+
+def _switch(entry: Entry, *, name: str) -> bool | None:
+    """Parse an enabled/disabled value. Return None if the value is a block."""
+    match entry.value.data:
+        case bool():
+            return entry.value.data
+        case str():
+            switch = _SWITCHES.get(entry.value.data.lower())
+            if switch is None:
+                value = entry.value.data.lower()
+                raise entry.error(f"Expected 'enabled' or 'disabled' for string value, got '{value}'")
+            return switch
+        case dict():
+            return None
+        case other:
+            raise entry.error(f"Expected map, bool or string to define {name}, got {go_type(other)}")
+
+
+def _unknown(entry: Entry) -> None:
+    reject_unsupported("jetstream", entry)
+    if not is_disabled("jetstream", entry):
+        unknown_field(entry)
+
+
+def _unknown_in_account(entry: Entry) -> None:
+    reject_unsupported("account jetstream", entry)
+    if not is_disabled("account jetstream", entry):
+        unknown_field(entry)
+
+
+def _store_dir(entry: Entry) -> str:
+    if entry.context.store_dir_seen:
+        raise entry.error("Duplicate 'store_dir' configuration")
+    entry.context.store_dir_seen = True
+    return string(entry)
+
+
+def _memory_size(entry: Entry) -> int:
+    return _size(entry, "max_mem_store")
+
+
+def _file_size(entry: Entry) -> int:
+    return _size(entry, "max_file_store")
+
+
+def _buffered_size(entry: Entry) -> int:
+    return max(0, _size(entry, "max_buffered_size"))
+
+
+def _buffered_messages(entry: Entry) -> int:
+    return max(0, _account_size(entry))
+
+
+def _size(entry: Entry, name: str) -> int:
+    """Parse a byte size: an integer, or a string with a binary K, M, G or T suffix."""
+    data = entry.value.data
+    if isinstance(data, int) and not isinstance(data, bool):
+        return data
+    if not isinstance(data, str):
+        raise entry.error(f"{name} must be int64 or string")
+    if not data:
+        return 0
+    number, unit = data[:-1], data[-1]
+    if not re.fullmatch(r"[+-]?[0-9]{1,18}", number):
+        raise entry.error(f"{name} strconv.ParseInt: parsing {quote(number)}: invalid syntax")
+    if unit not in _UNITS:
+        raise entry.error(f"{name} sizes defined as strings must end in K, M, G, T")
+    return int(number) * int(_UNITS[unit])
+
+
+def _account_size(entry: Entry) -> int:
+    data = entry.value.data
+    if isinstance(data, int) and not isinstance(data, bool):
+        return data
+    raise entry.error(f"Expected a parseable size for {quote(entry.key)}, got {data}")
+
+
+def _sync_interval(entry: Entry) -> int:
+    if isinstance(entry.value.data, str) and entry.value.data.lower() == _ALWAYS:
+        return 0
+    return duration(entry)
+
+
+def _cipher(entry: Entry) -> str:
+    name = string(entry)
+    if name.lower() not in _CIPHERS:
+        raise entry.error(f"Unknown cipher type: {quote(name)}")
+    return _CIPHERS[name.lower()]
+
+
+def _unique_tag(entry: Entry) -> str:
+    return string(entry).strip().lower()
+
+
+def _limits(entry: Entry) -> JetStreamLimits:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected a map to define JetStreamLimits, got {go_type(entry.value.data)}")
+    return apply_fields(
+        JetStreamLimits(), read_block(entry.value.data, _LIMIT_RULES, entry.context, unknown=_unknown_limit)
+    )
+
+
+def _unknown_limit(entry: Entry) -> None:
+    reject_unsupported("jetstream limits", entry)
+    unknown_field(entry)
+
+
+_RULES: Final = table(
+    ("enabled enable", "enabled", boolean),
+    ("store_dir store storedir", "store_dir", _store_dir),
+    ("max_memory_store max_mem_store max_mem", "max_memory_bytes", _memory_size),
+    ("max_file_store max_file", "max_file_bytes", _file_size),
+    ("extension_hint", "extension_hint", lambda entry: string(entry).lower()),
+    ("domain", "domain", string),
+    ("strict", "strict", boolean),
+    ("unique_tag", "unique_tag", _unique_tag),
+    ("sync sync_interval", "sync_interval_ns", _sync_interval),
+    ("max_buffered_size", "max_buffered_bytes", _buffered_size),
+    ("max_buffered_msgs", "max_buffered_messages", _buffered_messages),
+    ("key ek encryption_key", "encryption_key", string),
+    ("prev_key prev_ek prev_encryption_key", "previous_encryption_key", string),
+    ("cipher", "cipher", _cipher),
+    ("limits", "limits", _limits),
+)
+_LIMIT_RULES: Final = table(
+    ("max_ack_pending", "max_ack_pending", integer),
+    ("max_request_batch", "max_request_batch", integer),
+    ("duplicate_window", "duplicate_window_ns", duration),
+    ("default_max_consumers", "default_max_consumers", integer),
+)
+_ACCOUNT_RULES: Final = table(
+    ("max_memory max_mem mem memory", "max_memory_bytes", _account_size),
+    ("max_store max_file max_disk store disk", "max_file_bytes", _account_size),
+    ("max_streams streams", "max_streams", integer),
+    ("max_consumers consumers", "max_consumers", integer),
+    ("max_ack_pending", "max_ack_pending", integer),
+    ("max_bytes_required max_stream_bytes max_bytes", "max_bytes_required", boolean),
+    ("mem_max_stream_bytes memory_max_stream_bytes", "memory_max_stream_bytes", _account_size),
+    ("disk_max_stream_bytes store_max_stream_bytes", "file_max_stream_bytes", _account_size),
+)

@@ -1,0 +1,325 @@
+"""Schema of the `leafnodes` block and its remotes."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+from urllib.parse import urlsplit
+
+from msgspec.structs import replace
+
+from services.shared.config.errors import OptionError
+from services.shared.config.nested_fields import Fields, apply_fields
+from services.shared.config.options.compression import CompressionOptions
+from services.shared.config.options.leafnodes import (
+    LeafnodesOptions,
+    LeafUserOptions,
+    RemoteOptions,
+    RemoteProxyOptions,
+)
+from services.shared.config.options.tls import TlsOptions
+from services.shared.config.schema.permissions import parse_subjects
+from services.shared.config.schema.rules import (
+    Entry,
+    SchemaContext,
+    as_map,
+    as_string,
+    boolean,
+    duration,
+    format_value,
+    go_type,
+    host_port,
+    integer,
+    read_block,
+    seconds_or_duration,
+    string,
+    table,
+    unknown_field,
+    warn_high_timeout,
+    write_timeout,
+)
+from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+from services.shared.config.syntax.parser import Value
+from services.shared.config.units import SECOND
+from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
+from services.shared.wire.quote import quote
+
+_VERSION: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)(-.*)?")
+_OLDEST_MIN_VERSION: Final = (2, 8, 0)
+
+
+def parse_leafnodes(entry: Entry) -> LeafnodesOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected map to define a leafnode, got {go_type(entry.value.data)}")
+    options = apply_fields(LeafnodesOptions(), read_block(entry.value.data, _RULES, entry.context))
+    return replace(options, remotes=tuple(_with_default_dial(remote, options) for remote in options.remotes))
+
+
+def _with_default_dial(remote: RemoteOptions, options: LeafnodesOptions) -> RemoteOptions:
+    if remote.dial_timeout_ns == RemoteOptions().dial_timeout_ns:
+        return replace(remote, dial_timeout_ns=options.dial_timeout_ns)
+    return remote
+
+
+def _unknown_in_remote(entry: Entry) -> None:
+    _reject_unknown("remote", entry)
+
+
+def _unknown_in_proxy(entry: Entry) -> None:
+    _reject_unknown("remote proxy", entry)
+
+
+def _reject_unknown(block: str, entry: Entry) -> None:
+    reject_unsupported(block, entry)
+    if not is_disabled(block, entry):
+        unknown_field(entry)
+
+
+def _listen(entry: Entry) -> Fields:
+    host, port = host_port(entry)
+    return {"host": host or LeafnodesOptions().host, "port": port}
+
+
+def _authorization(entry: Entry) -> Fields:
+    fields = read_block(as_map(entry.value), _AUTHORIZATION_RULES, entry.context)
+    single = LeafUserOptions(
+        user=str(fields.pop("user", "")),
+        password=str(fields.pop("password", "")),
+        nkey=str(fields.pop("nkey", "")),
+        account=str(fields.get("account", "")),
+    )
+    proxied = bool(fields.pop("proxy_required", False))
+    if single.nkey and single.user:
+        raise entry.error("can not have a user/pass and nkey")
+    if (single.user or single.nkey) and "users" in fields:
+        raise entry.error(f"can not have a single {'nkey' if single.nkey else 'user/pass'} and a users array")
+    if single.user or single.nkey:
+        fields["users"] = (single,)
+    if proxied:
+        users = fields.get("users", ())
+        if not isinstance(users, tuple) or not users:
+            raise entry.error("proxy_required needs at least one user in the same authorization block")
+        fields["users"] = tuple(replace(user, proxy_required=True) for user in users)
+    return fields
+
+
+def _nkey(entry: Entry) -> str:
+    from services.shared.identity.nkeys import KeyKind, is_public
+
+    key = string(entry)
+    if not is_public(key, KeyKind.USER):
+        raise entry.error("Not a valid public nkey for leafnode authorization")
+    return key
+
+
+def _users(entry: Entry) -> tuple[LeafUserOptions, ...]:
+    users: list[LeafUserOptions] = []
+    if not isinstance(entry.value.data, list):
+        raise entry.error(f"Expected users field to be an array, got {format_value(entry.value.data)}")
+    for element in entry.value.data:
+        user = apply_fields(LeafUserOptions(), read_block(as_map(element), _USER_RULES, entry.context))
+        if not user.user:
+            raise OptionError("leafnode authorization user requires a username", at=element.at)
+        if user.user in {known.user for known in users}:
+            raise OptionError(f"duplicate user {quote(user.user)} detected in leafnode authorization", at=element.at)
+        users.append(user)
+    return tuple(users)
+
+
+def _timeout(entry: Entry) -> int:
+    timeout_ns = seconds_or_duration(entry, block_name="leafnode authorization")
+    warn_high_timeout(entry, timeout_ns=timeout_ns)
+    return timeout_ns
+
+
+def _min_version(entry: Entry) -> str:
+    text = string(entry)
+    found = _VERSION.fullmatch(text)
+    if found is None:
+        raise entry.error("invalid leafnode's minimum version: invalid semver")
+    if tuple(int(part) for part in found.groups()[:3]) < _OLDEST_MIN_VERSION:
+        raise entry.error("the minimum version should be at least 2.8.0")
+    return text
+
+
+def _remotes(entry: Entry) -> tuple[RemoteOptions, ...]:
+    if not isinstance(entry.value.data, list):
+        raise entry.error(f"Expected remotes field to be an array, got {go_type(entry.value.data)}")
+    return tuple(_remote(element, entry.context) for element in entry.value.data)
+
+
+def _remote(element: Value, context: SchemaContext) -> RemoteOptions:
+    if not isinstance(element.data, dict):
+        raise OptionError(
+            f"Expected remote leafnode entry to be a map/struct, got {go_type(element.data)}", at=element.at
+        )
+    errors_before = context.diagnostics.error_count
+    remote = apply_fields(RemoteOptions(), read_block(element.data, _REMOTE_RULES, context, unknown=_unknown_in_remote))
+    if not remote.urls and context.diagnostics.error_count == errors_before:
+        raise OptionError("leafnode remote has no urls", at=element.at)
+    if remote.proxy.url and remote.tls is None:
+        _check_tunnel(remote, at=element)
+    if remote.credentials and remote.nkey_seed:
+        raise OptionError("Remote leafnode can not have both creds and nkey defined", at=element.at)
+    return remote
+
+
+def _check_tunnel(remote: RemoteOptions, *, at: Value) -> None:
+    for text in remote.urls:
+        url = parse_leaf_url(text)
+        if url.websocket and url.tls:
+            raise OptionError(
+                f"proxy is configured but remote URL {redact_leaf_url(text)} requires TLS and no TLS configuration is "
+                "provided. When using proxy with TLS endpoints, ensure TLS is properly configured for the leafnode remote",
+                at=at.at,
+            )
+
+
+def _proxy(entry: Entry) -> RemoteProxyOptions:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected proxy to be a map, got {go_type(entry.value.data)}")
+    fields = read_block(entry.value.data, _PROXY_RULES, entry.context, unknown=_unknown_in_proxy)
+    proxy = apply_fields(RemoteProxyOptions(), fields)
+    if not proxy.url:
+        if proxy != RemoteProxyOptions():
+            raise entry.error("proxy URL must be specified when other proxy options are set")
+        return proxy
+    scheme, _, rest = proxy.url.partition("://")
+    if scheme not in ("http", "https"):
+        raise entry.error(f"proxy URL scheme must be http or https, got: {scheme}")
+    try:
+        host = urlsplit(proxy.url).hostname
+    except ValueError:
+        host = None
+    if not rest or not host:
+        raise entry.error("proxy URL must specify a host")
+    if scheme == "https":
+        raise entry.error("an https proxy is not supported yet: use a plain http proxy")
+    if bool(proxy.username) != bool(proxy.password):
+        raise entry.error("proxy username and password must both be specified or both be empty")
+    return proxy
+
+
+def _compression(entry: Entry) -> CompressionOptions:
+    from services.shared.config.schema.compression import parse_compression
+
+    return parse_compression(entry, default="s2_auto", on="s2_auto")
+
+
+def _tls(entry: Entry) -> TlsOptions:
+    from services.shared.config.schema.tls import parse_tls
+
+    return parse_tls(entry)
+
+
+def _proxy_timeout(entry: Entry) -> int:
+    if not isinstance(entry.value.data, str):
+        diagnostics, message = entry.context.diagnostics, "proxy timeout should be converted to a duration"
+        diagnostics.warn("proxy timeout", message, at=entry.value.at)
+        return integer(entry) * SECOND
+    return duration(entry)
+
+
+def _urls(entry: Entry) -> tuple[str, ...]:
+    if isinstance(entry.value.data, str):
+        return (_check_url(entry.value),)
+    if not isinstance(entry.value.data, list):
+        raise entry.error(
+            f"Expected remote leafnode url to be an array or string, got {format_value(entry.value.data)}"
+        )
+    urls: list[str] = []
+    for element in entry.value.data:
+        url = _check_url(element)
+        if url in urls:
+            warning = "Duplicate leafnode entry detected"
+            entry.context.diagnostics.warn(redact_leaf_url(url), warning, at=element.at)
+            continue
+        urls.append(url)
+    return tuple(urls)
+
+
+def _check_url(element: Value) -> str:
+    text = as_string(element)
+    try:
+        parse_leaf_url(text)
+    except ValueError as error:
+        raise OptionError(str(error), at=element.at) from None
+    return text
+
+
+def _seed(entry: Entry) -> str:
+    from services.shared.identity.nkeys import KeyKind, decode_seed
+
+    seed = string(entry)
+    try:
+        decode_seed(seed, KeyKind.USER)
+    except ValueError:
+        raise entry.error("Remote leafnode nkey is not a valid seed") from None
+    return seed
+
+
+def _path(entry: Entry) -> str:
+    import os.path
+
+    return os.path.expandvars(os.path.expanduser(string(entry)))
+
+
+_RULES: Final = table(
+    ("listen", "*", _listen),
+    ("host net", "host", string),
+    ("port", "port", integer),
+    ("advertise leafnode_advertise", "advertise", string),
+    ("no_advertise", "no_advertise", boolean),
+    ("authorization authentication", "*", _authorization),
+    ("min_version minimum_version", "min_version", _min_version),
+    ("isolate_leafnode_interest isolate", "isolate", boolean),
+    ("reconnect reconnect_delay reconnect_interval", "reconnect_ns", duration),
+    ("dial_timeout", "dial_timeout_ns", duration),
+    ("write_deadline", "write_deadline_ns", duration),
+    ("write_timeout", "write_timeout", write_timeout),
+    ("compression", "compression", _compression),
+    ("tls", "tls", _tls),
+    ("remotes", "remotes", _remotes),
+)
+_AUTHORIZATION_RULES: Final = table(
+    ("user username", "user", string),
+    ("password pass", "password", string),
+    ("nkey", "nkey", _nkey),
+    ("timeout", "auth_timeout_ns", _timeout),
+    ("account", "account", string),
+    ("users", "users", _users),
+    ("proxy_required", "proxy_required", boolean),
+)
+_USER_RULES: Final = table(
+    ("user username", "user", string),
+    ("password pass", "password", string),
+    ("account", "account", string),
+    ("proxy_required", "proxy_required", boolean),
+)
+_REMOTE_RULES: Final = table(
+    ("url urls", "urls", _urls),
+    ("account local", "account", string),
+    ("credentials creds", "credentials", _path),
+    ("nkey seed", "nkey_seed", _seed),
+    ("hub", "hub", boolean),
+    ("deny_imports deny_import", "deny_imports", parse_subjects),
+    ("deny_exports deny_export", "deny_exports", parse_subjects),
+    ("no_randomize dont_randomize", "no_randomize", boolean),
+    ("first_info_timeout", "first_info_timeout_ns", duration),
+    ("dial_timeout", "dial_timeout_ns", duration),
+    ("disabled", "disabled", boolean),
+    ("isolate_leafnode_interest isolate", "isolate", boolean),
+    ("request_isolation", "request_isolation", boolean),
+    ("ignore_discovered_servers", "ignore_discovered_servers", boolean),
+    ("compression", "compression", _compression),
+    ("tls", "tls", _tls),
+    ("ws_compression ws_compress websocket_compress websocket_compression", "ws_compression", boolean),
+    ("ws_no_masking websocket_no_masking", "ws_no_masking", boolean),
+    ("proxy", "proxy", _proxy),
+)
+_PROXY_RULES: Final = table(
+    ("url", "url", string),
+    ("username", "username", string),
+    ("password", "password", string),
+    ("timeout", "timeout_ns", _proxy_timeout),
+)

@@ -1,0 +1,172 @@
+"""Schema of trusted operators and the account resolver (memory, full, cache or URL)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from services.shared.config.errors import OptionError, describe_os_error
+from services.shared.config.jwt.account_claims import build_account_options
+from services.shared.config.nested_fields import Fields
+from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.schema.rules import Entry, go_type
+from services.shared.config.syntax.parser import Value
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import Claims, extract_jwt, get_claim, get_strings, verify_jwt
+from services.shared.identity.nkeys import KeyKind, is_public
+from services.shared.telemetry.release import COMPATIBLE_RELEASE
+from services.shared.wire.quote import quote
+
+MEMORY: Final = "MEMORY"
+FULL: Final = "FULL"
+CACHE: Final = "CACHE"
+_INLINE: Final = "eyJ"
+URL: Final = "URL"
+_URL: Final = re.compile(r"URL\((.*)\)", re.IGNORECASE)
+
+
+def parse_operators(entry: Entry) -> Fields:
+    """Parse operator JWTs, given inline or as file paths, and extract their keys and system account."""
+    tokens = [_token(text, entry) for text in _strings(entry, "operators")]
+    try:
+        claims = [verify_jwt(token, "operator") for token in tokens]
+        for operator in claims:
+            _check_version(operator, entry)
+        strict = bool(claims) and get_claim(claims[0].nats, "strict_signing_key_usage", bool)
+        keys = [key for operator in claims for key in _issuer_keys(operator)]
+        system = next((name for operator in claims if (name := get_claim(operator.nats, "system_account", str))), "")
+    except ClaimsError as error:
+        raise entry.error(f"error parsing operator JWT: {error}") from None
+    fields: dict[str, Any] = {
+        "operators.jwts": tuple(tokens),
+        "operators.trusted_keys": tuple(keys),
+        "operators.strict": strict,
+    }
+    return fields | ({"operators.system_account": system} if system else {})
+
+
+def parse_trusted_keys(entry: Entry) -> tuple[str, ...]:
+    """Parse trusted operator public keys."""
+    keys, listed = _strings(entry, "trusted"), entry.value.data
+    positions = [element.at for element in listed] if isinstance(listed, list) else [entry.value.at]
+    for key, at in zip(keys, positions, strict=True):
+        if not is_public(key, KeyKind.OPERATOR):
+            raise OptionError(f"trust key {quote(key)} required to be a valid public operator nkey", at=at)
+    return tuple(keys)
+
+
+def parse_resolver(entry: Entry) -> Fields:
+    data = entry.value.data
+    if isinstance(data, dict):
+        kind = next((value.data for key, value in data.items() if key.lower() == "type"), "")
+        data = kind if isinstance(kind, str) else ""
+        if data.lower() == "full":
+            from services.shared.config.schema.resolver import parse_full_resolver
+
+            return {"operators.resolver": FULL, "operators.directory": parse_full_resolver(entry)}
+        if data.lower() == "cache":
+            from services.shared.config.schema.resolver import parse_cache_resolver
+
+            return {"operators.resolver": CACHE, "operators.directory": parse_cache_resolver(entry)}
+    if not isinstance(data, str):
+        raise entry.error(f"error parsing operator resolver, wrong type {go_type(data)}")
+    if data.upper() in ("MEM", MEMORY):
+        return {"operators.resolver": MEMORY}
+    if url_match := _URL.fullmatch(data):
+        return {"operators.resolver": URL, "operators.url": _address(url_match[1].strip("\"'"), entry)}
+    raise entry.error(
+        'error parsing account resolver, should be MEM or  URL("url") or a map containing dir and type '
+        "state=[FULL|CACHE])"
+    )
+
+
+def _address(text: str, entry: Entry) -> str:
+    try:
+        parts = urlsplit(text)
+        if parts.scheme in ("http", "https") and parts.hostname:
+            return text
+    except ValueError:
+        pass
+    raise entry.error(f"resolver URL must be an http or https URL, got {quote(text)}")
+
+
+def parse_pinned_accounts(entry: Entry) -> tuple[str, ...]:
+    return tuple(_strings(entry, "resolver_pinned_accounts"))
+
+
+def parse_preloads(entry: Entry) -> tuple[AccountOptions, ...]:
+    """Parse `resolver_preload`. Invalid JWTs are reported and omitted."""
+    data = entry.value.data
+    if not isinstance(data, dict):
+        raise entry.error("preload should be a map of account_public_key:account_jwt")
+    accounts: list[AccountOptions] = []
+    for key, value in data.items():
+        try:
+            accounts.append(_account(key, value))
+        except OptionError as error:
+            entry.context.diagnostics.add_error(error.message, at=error.at)
+    return tuple(accounts)
+
+
+def _account(key: str, value: Value) -> AccountOptions:
+    if not isinstance(value.data, str):
+        raise OptionError("preload map value should be a string JWT", at=value.at)
+    token = extract_jwt(value.data)
+    try:
+        claims = verify_jwt(token, "account")
+    except ClaimsError:
+        raise OptionError("invalid account JWT", at=value.at) from None
+    if claims.subject != key:
+        raise OptionError(f"preload {quote(key)} has the JWT of account {quote(claims.subject)}", at=value.at)
+    try:
+        return build_account_options(claims, jwt=token)
+    except ClaimsError as error:
+        raise OptionError(f"account {key} cannot be loaded: {error}", at=value.at) from None
+
+
+def _strings(entry: Entry, option: str) -> Sequence[str]:
+    match entry.value.data:
+        case str():
+            return [entry.value.data]
+        case list():
+            for element in entry.value.data:
+                if not isinstance(element.data, str):
+                    raise entry.error(f"error parsing {option}: unsupported type in array {go_type(element.data)}")
+            return [str(element.data) for element in entry.value.data]
+        case other:
+            raise entry.error(f"error parsing {option}: unsupported type {go_type(other)}")
+
+
+def _token(text: str, entry: Entry) -> str:
+    if text.startswith(_INLINE):
+        return text
+    try:
+        return extract_jwt(entry.context.read_file(text).decode("utf-8", "replace"))
+    except OSError as error:
+        raise entry.error(f"error parsing operator JWT: {describe_os_error(error, text)}") from None
+
+
+def _issuer_keys(claims: Claims) -> tuple[str, ...]:
+    """Return the keys that may sign accounts. Strict operators may use only signing keys."""
+    own = () if get_claim(claims.nats, "strict_signing_key_usage", bool) else (claims.subject,)
+    return own + get_strings(claims.nats, "signing_keys")
+
+
+def _check_version(claims: Claims, entry: Entry) -> None:
+    """Enforce the operator's `assert_server_version`."""
+    required = get_claim(claims.nats, "assert_server_version", str)
+    if not required:
+        return
+    if not re.fullmatch(r"\d{1,9}\.\d{1,9}\.\d{1,9}", required):
+        raise entry.error(
+            "error parsing operator JWT: asserted server version must be of the form <major>.<minor>.<update>"
+        )
+    parts = zip(("major", "minor", "update"), required.split("."), COMPATIBLE_RELEASE.split("."), strict=True)
+    for part, minimum, actual in parts:
+        if int(minimum) > int(actual):
+            text = f"operator {claims.subject} expected {part} version {minimum} > server {part} version {actual}"
+            raise entry.error(text)
+        if int(minimum) < int(actual):
+            return

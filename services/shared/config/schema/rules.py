@@ -1,0 +1,262 @@
+"""Table-driven conversion of config blocks.
+
+Each block has a table that maps option names to rules. `read_block` applies them in file order and continues after an
+error, so that one pass reports every problem. A rule whose field is `*` sets several fields.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from services.shared.config.errors import Diagnostics, OptionError, Position
+from services.shared.config.nested_fields import Fields
+from services.shared.config.syntax.includes import ReadFile
+from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value
+from services.shared.config.units import SECOND, DurationError, format_float, parse_duration_ns
+from services.shared.config.urls.host_port import split_host_port
+from services.shared.wire.quote import quote
+
+INT32_MAX: Final = 2**31 - 1
+_PORT = re.compile(r"[+-]?[0-9]{1,18}")
+_MULTIPLE_FIELDS: Final = "*"
+_WRITE_TIMEOUTS: Final = ("default", "close", "retry")
+
+
+class SchemaContext:
+    """State shared while converting one config file."""
+
+    def __init__(self, *, diagnostics: Diagnostics, read_file: ReadFile) -> None:
+        self.diagnostics = diagnostics
+        self.read_file = read_file
+        self.users: set[str] = set()
+        self.nkeys: set[str] = set()
+        self.single_identity = ""  # "single user/pass" or "token", if the authorization block sets one.
+        self.store_dir_seen = False
+
+
+class Entry(NamedTuple):
+    """A key, in its original case, and its value."""
+
+    key: str
+    value: Value
+    context: SchemaContext
+
+    def error(self, message: str) -> OptionError:
+        """Build an error at this entry's position."""
+        return OptionError(message, at=self.value.at)
+
+
+Converter = Callable[[Entry], object]
+
+
+class Rule(NamedTuple):
+    """The target field and converter for an option."""
+
+    field: str
+    convert: Converter
+
+
+Table = Mapping[str, Rule]
+UnknownFieldHandler = Callable[[Entry], None]
+
+
+def table(*rows: tuple[str, str, Converter]) -> dict[str, Rule]:
+    """Build a table from `("name alias alias", field, converter)` rows."""
+    return {name: Rule(field, convert) for names, field, convert in rows for name in names.split()}
+
+
+def unknown_field(entry: Entry) -> None:
+    """Reject an unknown key, unless it is used as a variable."""
+    if not entry.value.referenced:
+        raise entry.error(f"unknown field {quote(entry.key)}")
+
+
+def read_block(
+    block: ConfigMap, rules: Table, context: SchemaContext, *, unknown: UnknownFieldHandler = unknown_field
+) -> Fields:
+    """Convert a block to fields. Invalid entries are reported and omitted."""
+    fields: Fields = {}
+    for key, value in block.items():
+        entry = Entry(key, value, context)
+        rule = rules.get(key.lower())
+        try:
+            if rule is None:
+                unknown(entry)
+                continue
+            converted = rule.convert(entry)
+        except OptionError as error:
+            context.diagnostics.add_error(error.message, at=error.at)
+            continue
+        if rule.field == _MULTIPLE_FIELDS and isinstance(converted, dict):
+            fields.update(converted)
+        else:
+            fields[rule.field] = converted
+    return fields
+
+
+# Go type names and formatting, for error messages.
+
+_GO_TYPES: Final = (
+    (bool, "bool"),
+    (int, "int64"),
+    (float, "float64"),
+    (str, "string"),
+    (list, "[]interface {}"),
+    (dict, "map[string]interface {}"),
+    (Date, "time.Time"),
+)
+
+
+def go_type(data: Data) -> str:
+    """Return the Go type name used in nats-server's messages."""
+    return next(name for kind, name in _GO_TYPES if isinstance(data, kind))
+
+
+def format_value(data: Data) -> str:
+    """Format a value like Go's %v."""
+    match data:
+        case bool():
+            return "true" if data else "false"
+        case float():
+            return format_float(data)
+        case list():
+            return f"[{' '.join(format_value(element.data) for element in data)}]"
+        case dict():
+            return f"map[{' '.join(f'{key}:{format_value(data[key].data)}' for key in sorted(data))}]"
+        case Date():
+            return f"{data.text[:10]} {data.text[11:19]} +0000 UTC"
+    return str(data)
+
+
+def wrong_type(value: Value, expected: str) -> OptionError:
+    """Build Go's type assertion error for a value that is not of type `expected`."""
+    return OptionError(f"interface conversion: interface {{}} is {go_type(value.data)}, not {expected}", at=value.at)
+
+
+# Converters. A type mismatch raises the `wrong_type` error.
+
+
+def as_string(value: Value) -> str:
+    if isinstance(value.data, str):
+        return value.data
+    raise wrong_type(value, "string")
+
+
+def as_integer(value: Value) -> int:
+    if isinstance(value.data, int) and not isinstance(value.data, bool):
+        return value.data
+    raise wrong_type(value, "int64")
+
+
+def as_map(value: Value) -> ConfigMap:
+    if isinstance(value.data, dict):
+        return value.data
+    raise wrong_type(value, "map[string]interface {}")
+
+
+def as_list(value: Value) -> list[Value]:
+    if isinstance(value.data, list):
+        return value.data
+    raise wrong_type(value, "[]interface {}")
+
+
+def as_boolean(value: Value) -> bool:
+    if isinstance(value.data, bool):
+        return value.data
+    raise wrong_type(value, "bool")
+
+
+def string(entry: Entry) -> str:
+    return as_string(entry.value)
+
+
+def integer(entry: Entry) -> int:
+    return as_integer(entry.value)
+
+
+def boolean(entry: Entry) -> bool:
+    return as_boolean(entry.value)
+
+
+def int32(entry: Entry) -> int:
+    """Convert an integer of at most `INT32_MAX`."""
+    number = as_integer(entry.value)
+    if number > INT32_MAX:
+        raise entry.error(f"{entry.key} value is too big")
+    return number
+
+
+def duration(entry: Entry) -> int:
+    """Convert a duration to nanoseconds. A bare integer is read as seconds, with a warning."""
+    value, name = entry.value, entry.key.lower()
+    if isinstance(value.data, str):
+        try:
+            return parse_duration_ns(value.data)
+        except DurationError as error:
+            raise entry.error(f"error parsing {name}: {error}") from None
+    entry.context.diagnostics.warn(name, f"{name} should be converted to a duration", at=value.at)
+    return as_integer(value) * SECOND
+
+
+def write_timeout(entry: Entry) -> str:
+    """Convert the policy for connections that miss the write deadline."""
+    policy = string(entry)
+    if policy not in _WRITE_TIMEOUTS:
+        raise entry.error("write_timeout must be 'default', 'close' or 'retry'")
+    return policy
+
+
+class HostPort(NamedTuple):
+    """A listen address. An empty host selects the default."""
+
+    host: str
+    port: int
+
+
+def host_port(entry: Entry) -> HostPort:
+    """Convert a `listen` value: a port or `"host:port"`."""
+    data = entry.value.data
+    if isinstance(data, int) and not isinstance(data, bool):
+        return HostPort("", data)
+    if not isinstance(data, str):
+        raise entry.error(f"expected port or host:port, got {go_type(data)}")
+    split = split_host_port(data)
+    if split is None:
+        raise entry.error(f"could not parse address string {quote(data)}")
+    host, port = split
+    if not _PORT.fullmatch(port):
+        raise entry.error(f"could not parse port {quote(port)}")
+    return HostPort(host, int(port))
+
+
+def warn_high_timeout(entry: Entry, *, timeout_ns: int) -> None:
+    """Warn about an auth timeout above one minute, which usually indicates an unquoted duration."""
+    if timeout_ns <= 60 * SECOND:
+        return
+    entry.context.diagnostics.warn(
+        entry.key.lower(),
+        f"timeout of {format_value(entry.value.data)} ({timeout_ns / SECOND:.6f} seconds) is "
+        f"high, consider keeping it under "
+        "60 seconds. possibly caused by unquoted duration; use '1m' instead of 1m, for example",
+        at=entry.value.at,
+    )
+
+
+def seconds_or_duration(entry: Entry, *, block_name: str) -> int:
+    """Convert seconds or a duration string to nanoseconds. `block_name` is used in errors."""
+    data = entry.value.data
+    if isinstance(data, str):
+        try:
+            return parse_duration_ns(data)
+        except DurationError as error:
+            raise entry.error(f"error parsing {block_name} config, 'timeout' {error}") from None
+    if isinstance(data, int | float) and not isinstance(data, bool):
+        return round(data * SECOND)
+    raise entry.error(f"error parsing {block_name} config, 'timeout' wrong type")
+
+
+def last_position(block: ConfigMap, default: Position) -> Position:
+    """Return the position of the block's last value, where nats-server reports block-level errors."""
+    return next(reversed(block.values())).at if block else default

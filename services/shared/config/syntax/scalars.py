@@ -1,0 +1,211 @@
+"""Lexing of scalars: strings, booleans, numbers, dates and variables.
+
+The first character determines the type. A value that starts with a digit is read as a number or date, and falls back to
+a string if it is neither.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from services.shared.config.syntax.cursor import END_OF_TEXT, Cursor, Token, TokenKind, byte_length
+
+_BARE_STRING = re.compile(r"[^\n\r;,\]} \t'\\]*")
+_QUOTED = re.compile(r'[^"\\]*')
+_BLOCK_END = re.compile(r"\n\)(?=\r?\n|\r?\Z)")
+_DIGITS = re.compile(r"\d+")
+_SUFFIX = re.compile(r"[kKmMgGtTpPeE][bBiI]*")
+_ADDRESS = re.compile(r"[\d.:\-]*")
+
+_DATE_AFTER_YEAR: Final = "00-00T00:00:00Z"
+_ESCAPES: Final = {"t": "\t", "n": "\n", "r": "\r", '"': '"', "\\": "\\"}
+_BOOLEANS: Final = frozenset(("true", "false", "on", "off", "yes", "no"))
+_ENDS_NUMBER: Final = frozenset("\n\r};, \t")
+
+
+def read_scalar(cursor: Cursor) -> Token:
+    """Read the scalar at the cursor, or raise ParseError."""
+    char, start = cursor.peek(), cursor.pos
+    match char:
+        case "'":
+            return _raw_string(cursor, start + 1)
+        case '"':
+            return _quoted_string(cursor, start + 1)
+        case "(":
+            return _block(cursor, start + 1)
+        case "-":
+            return _negative_number(cursor, start)
+        case ".":
+            raise cursor.error("Floats must start with a digit")
+        case "\n" | "\r":
+            raise cursor.error_at(char, "Expected value but found new line")
+    if char.isdecimal():
+        return _number(cursor, start)
+    return _bare_string(cursor, start, read=start)
+
+
+def _raw_string(cursor: Cursor, start: int) -> Token:
+    end = cursor.text.find("'", start)
+    if end < 0:
+        cursor.advance(cursor.length)
+        raise cursor.error("Unexpected EOF.")
+    token = cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end)
+    cursor.pos = end + 1
+    return token
+
+
+def _quoted_string(cursor: Cursor, start: int) -> Token:
+    parts: list[str] = []
+    pos = start
+    while True:
+        end = _end_of(_QUOTED, cursor.text, pos)
+        parts.append(cursor.text[pos:end])
+        if end == cursor.length:
+            cursor.advance(end)
+            raise cursor.error("Unexpected EOF.")
+        if cursor.text[end] == '"':
+            break
+        decoded, pos = _escape(cursor, end + 1)
+        parts.append(decoded)
+    token = cursor.slice_token(TokenKind.STRING, _join(parts), start=start, end=end)
+    cursor.pos = end + 1
+    return token
+
+
+def _bare_string(cursor: Cursor, start: int, *, read: int) -> Token:
+    """Read an unquoted string. Characters before index `read` are included unconditionally."""
+    parts = [cursor.text[start:read]]
+    escaped = False
+    pos = read
+    while True:
+        end = _end_of(_BARE_STRING, cursor.text, pos)
+        parts.append(cursor.text[pos:end])
+        if cursor.text[end : end + 1] != "\\":
+            break
+        escaped = True
+        decoded, pos = _escape(cursor, end + 1)
+        parts.append(decoded)
+    text = _join(parts)
+    if cursor.text[end : end + 1] == "'":
+        token = cursor.slice_token(TokenKind.STRING, text, start=start, end=end)
+        cursor.pos = end + 1
+        return token
+    if not escaped and text.lower() in _BOOLEANS:
+        return cursor.slice_token(TokenKind.BOOLEAN, text, start=start, end=end)
+    if not escaped and text.startswith("$"):
+        return cursor.slice_token(TokenKind.VARIABLE, text[1:], start=start, end=end)
+    return cursor.slice_token(TokenKind.STRING, text, start=start, end=end)
+
+
+def _escape(cursor: Cursor, pos: int) -> tuple[str, int]:
+    """Decode the escape after a backslash and return it with the next position. Bytes above 0x7f become surrogates."""
+    char = cursor.text[pos : pos + 1] or END_OF_TEXT
+    if char in _ESCAPES:
+        return _ESCAPES[char], pos + 1
+    cursor.advance(pos)
+    if char != "x":
+        raise cursor.error_at(
+            char,
+            "Invalid escape character '%c'. Only the following escape characters are allowed: "
+            '\\xXX, \\t, \\n, \\r, \\", \\\\.',
+        )
+    end = min(pos + 3, cursor.length)
+    digits = cursor.text[end - 2 : end]
+    if "\n" in digits or "\r" in digits:
+        raise cursor.error_at("\n", "Expected two hexadecimal digits after '\\x', but hit end of line")
+    try:
+        if not digits.isalnum():
+            raise ValueError(digits)
+        code = int(digits, 16)
+    except ValueError:
+        raise cursor.error(f"Expected two hexadecimal digits after '\\x', but got '{digits}'") from None
+    return (chr(code) if code < 0x80 else chr(0xDC00 + code)), end
+
+
+def _block(cursor: Cursor, start: int) -> Token:
+    match = _BLOCK_END.search(cursor.text, start)
+    if match is None:
+        cursor.advance(cursor.length)
+        raise cursor.error("Unexpected EOF processing block.")
+    end = match.start() + 1
+    token = cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end)
+    cursor.pos = end + 1
+    return token
+
+
+# Numbers, dates and strings that start with a digit.
+
+
+def _negative_number(cursor: Cursor, start: int) -> Token:
+    after = cursor.text[start + 1 : start + 2] or END_OF_TEXT
+    if after == ".":
+        raise cursor.error("Floats must start with a digit, not '.'.")
+    if not after.isdecimal():
+        raise cursor.error_at(after, "Expected a digit but got '%c'.")
+    end = _end_of(_DIGITS, cursor.text, start + 1)
+    char = cursor.text[end : end + 1]
+    if char == ".":
+        return _float(cursor, start, dot=end)
+    suffix = _SUFFIX.match(cursor.text, end)
+    if suffix is not None:
+        return _suffixed(cursor, start, end=suffix.end())
+    return cursor.slice_token(TokenKind.INTEGER, cursor.text[start:end], start=start, end=end)
+
+
+def _number(cursor: Cursor, start: int) -> Token:
+    end = _end_of(_DIGITS, cursor.text, start)
+    char = cursor.text[end : end + 1]
+    if char == "" or char in _ENDS_NUMBER:
+        return cursor.slice_token(TokenKind.INTEGER, cursor.text[start:end], start=start, end=end)
+    if char == "-":
+        return _date(cursor, start, dash=end)
+    if char == ".":
+        return _float(cursor, start, dot=end)
+    suffix = _SUFFIX.match(cursor.text, end)
+    if suffix is not None:
+        return _suffixed(cursor, start, end=suffix.end())
+    return _bare_string(cursor, start, read=end + 1)
+
+
+def _suffixed(cursor: Cursor, start: int, *, end: int) -> Token:
+    char = cursor.text[end : end + 1]
+    if char == "" or char in _ENDS_NUMBER:
+        return cursor.slice_token(TokenKind.INTEGER, cursor.text[start:end], start=start, end=end)
+    return _bare_string(cursor, start, read=end)
+
+
+def _float(cursor: Cursor, start: int, *, dot: int) -> Token:
+    after = cursor.text[dot + 1 : dot + 2] or END_OF_TEXT
+    if not after.isdecimal():
+        raise cursor.error_at(after, "Floats must have a digit after the '.', but got '%c' instead.")
+    end = _end_of(_DIGITS, cursor.text, dot + 1)
+    if cursor.text[end : end + 1] != ".":
+        return cursor.slice_token(TokenKind.FLOAT, cursor.text[start:end], start=start, end=end)
+    end = _end_of(_ADDRESS, cursor.text, end)
+    return cursor.slice_token(TokenKind.STRING, cursor.text[start:end], start=start, end=end)
+
+
+def _date(cursor: Cursor, start: int, *, dash: int) -> Token:
+    if byte_length(cursor.text[start:dash]) != 4:
+        raise cursor.error("All ISO8601 dates must be in full Zulu form.")
+    pos = dash + 1
+    for expected in _DATE_AFTER_YEAR:
+        char = cursor.text[pos : pos + 1] or END_OF_TEXT
+        if expected == "0" and not char.isdecimal():
+            raise cursor.error_at(char, "Expected digit in ISO8601 datetime, but found '%c' instead.")
+        if expected not in ("0", char):
+            raise cursor.error_at(char, f"Expected '{expected}' in ISO8601 datetime, but found '%c' instead.")
+        pos += 1
+    return cursor.slice_token(TokenKind.DATE, cursor.text[start:pos], start=start, end=pos)
+
+
+def _end_of(pattern: re.Pattern[str], text: str, start: int) -> int:
+    match = pattern.match(text, start)
+    return start if match is None else match.end()
+
+
+def _join(parts: list[str]) -> str:
+    """Join string parts, combining hex-escaped bytes into UTF-8 sequences."""
+    text = "".join(parts)
+    return text if text.isascii() else text.encode("utf-8", "surrogateescape").decode("utf-8", "surrogateescape")

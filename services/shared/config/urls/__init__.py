@@ -1,0 +1,1 @@
+"""Parsing of listen addresses and of route and leafnode URLs."""

@@ -1,0 +1,42 @@
+"""The resolver directory: one `<account public key>.jwt` file per account, as in nats-server."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from services.shared.files.atomic_write import fsync_directory, write_atomically
+from services.shared.identity.nkeys import KeyKind, is_public
+
+_SUFFIX: Final = ".jwt"
+_DELETED: Final = ".deleted"
+
+
+def read_jwt_files(directory: str) -> dict[str, str]:
+    """Return the JWTs by account. A missing directory has none; other failures raise OSError."""
+    tokens = {}
+    try:
+        names = sorted(os.listdir(directory))
+    except FileNotFoundError:
+        return {}
+    for name in names:
+        account = name.removesuffix(_SUFFIX)
+        if account != name and is_public(account, KeyKind.ACCOUNT):
+            with open(os.path.join(directory, name), encoding="utf-8", errors="replace") as file:
+                tokens[account] = file.read()
+    return tokens
+
+
+def write_jwt_file(directory: str, account: str, token: str) -> None:
+    """Write a JWT atomically and fsync it. May raise OSError."""
+    write_atomically(os.path.join(directory, account + _SUFFIX), token.encode())
+
+
+def delete_jwt_file(directory: str, account: str, *, hard_delete: bool) -> None:
+    """Delete a JWT file, or rename it to `.deleted` unless `hard_delete` is set. May raise OSError."""
+    path = os.path.join(directory, account + _SUFFIX)
+    if hard_delete:
+        os.unlink(path)
+    else:
+        os.replace(path, path + _DELETED)
+    fsync_directory(directory)

@@ -1,1 +1,0 @@
-"""Connections between clusters: handshake, who is known and gossip as machines, and the loops that wait for them."""

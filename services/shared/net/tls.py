@@ -1,0 +1,141 @@
+"""TLS configuration, handshakes and streams on trio.
+
+A failed handshake sends the peer an alert and raises with nats-server's message. A completed session can be handed over
+to the engine with its socket. The caller handles timeouts, closing and the order of INFO and TLS.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from typing import Final, Protocol, TypeAlias
+
+from services.shared.config.options.tls import TlsOptions
+from services.shared.engine import _native
+
+TlsServer: TypeAlias = _native.TlsServer
+TlsClient: TypeAlias = _native.TlsClient
+TlsSession: TypeAlias = _native.TlsSession
+TlsConfigError: TypeAlias = _native.TlsConfigError
+TlsError: TypeAlias = _native.TlsError
+
+READ_BYTES: Final = 16_384
+"""Large enough for a client's whole handshake flight."""
+
+
+class ByteStream(Protocol):
+    """A connected trio socket or an equivalent."""
+
+    def recv(self, bufsize: int, /) -> Awaitable[bytes]:
+        """Receive data, or b"" at EOF."""
+
+    def send(self, data: bytes, /) -> Awaitable[int]:
+        """Send part of `data` and return the number of bytes sent."""
+
+
+class TlsHandshakeError(Exception):
+    """The TLS handshake failed. `notable` is False if the peer was not speaking TLS at all."""
+
+    def __init__(self, reason: str, *, notable: bool = True) -> None:
+        super().__init__(f"TLS handshake error: {reason}")
+        self.reason = reason
+        self.notable = notable
+
+
+def build_tls_server(options: TlsOptions) -> TlsServer:
+    """Build a server configuration. Raise TlsConfigError (a ValueError) if the files or settings are unusable."""
+    return _native.TlsServer(
+        certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],
+        ca_file=options.ca_file or None,
+        verify=options.verify or options.verify_and_map,
+        min_version=options.min_version,
+        cipher_suites=options.cipher_suites,
+        curves=options.curve_preferences,
+        pinned_certs=options.pinned_certs,
+    )
+
+
+def build_tls_client(options: TlsOptions) -> TlsClient:
+    """Build a client configuration, which presents its certificate on request and verifies the server unless
+    `insecure`.
+    """
+    return _native.TlsClient(
+        certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],
+        ca_file=options.ca_file or None,
+        insecure=options.insecure,
+        min_version=options.min_version,
+        cipher_suites=options.cipher_suites,
+        curves=options.curve_preferences,
+        pinned_certs=options.pinned_certs,
+    )
+
+
+async def tls_handshake(stream: ByteStream, session: TlsSession, received: bytes = b"") -> None:
+    """Run either side of the handshake; `received` is input already read. Raise TlsHandshakeError on failure.
+
+    Application data that follows the handshake stays buffered in the session.
+    """
+    try:
+        # A client session starts by sending ClientHello.
+        await send_all(stream, session.take_output())
+        while True:
+            if received:
+                await _feed(stream, session, received)
+            if not session.handshaking:
+                return
+            received = await stream.recv(READ_BYTES)
+            if not received:
+                raise TlsHandshakeError("unexpected EOF" if session.mid_record else "EOF")
+    except OSError as error:
+        raise TlsHandshakeError((error.strerror or str(error)).lower()) from error
+
+
+async def _feed(stream: ByteStream, session: TlsSession, received: bytes) -> None:
+    try:
+        session.receive(received)
+    except _native.TlsError as error:
+        try:
+            await send_all(stream, session.take_output())
+        except OSError:
+            pass  # The peer disconnected before the alert was sent.
+        raise TlsHandshakeError(str(error), notable=not isinstance(error, _native.NotTlsError)) from error
+    await send_all(stream, session.take_output())
+
+
+async def send_all(stream: ByteStream, data: bytes) -> None:
+    while data:
+        data = data[await stream.send(data) :]
+
+
+class SecureStream:
+    """A socket-like TLS stream for traffic before the handover, such as a WebSocket upgrade."""
+
+    __slots__ = ("_session", "_stream")
+
+    def __init__(self, stream: ByteStream, session: TlsSession) -> None:
+        self._stream = stream
+        self._session = session
+
+    async def recv(self, bufsize: int, /) -> bytes:
+        """Return up to `bufsize` bytes of plaintext, or b"" at EOF. Raise TlsError on a protocol violation."""
+        while not (plain := self._session.read_plain()):
+            if self._session.peer_closed:
+                return b""
+            received = await self._stream.recv(READ_BYTES)
+            if not received:
+                return b""
+            self._session.receive(received)
+            await send_all(self._stream, self._session.take_output())
+        plain, rest = plain[:bufsize], plain[bufsize:]
+        self.unread(rest)
+        return plain
+
+    async def send(self, data: bytes, /) -> int:
+        """Encrypt and send all of `data`."""
+        self._session.write_plain(data)
+        await send_all(self._stream, self._session.take_output())
+        return len(data)
+
+    def unread(self, data: bytes) -> None:
+        """Push `data` back to the front of the input buffer."""
+        if data:
+            self._session.unread_plain(data)

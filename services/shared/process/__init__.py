@@ -1,0 +1,1 @@
+"""Role processes: spawning, the supervisor control channel, signals and resource usage."""

@@ -1,0 +1,258 @@
+"""The non-blocking control channel between the supervisor and a role, over a Unix stream socket.
+
+A frame is a four-byte length and a pickled record; both ends run the same program and trust each other. Commands and
+results are never dropped while both processes are alive. Log lines are dropped and counted if the reader falls behind.
+The supervisor polls the descriptor itself, and trio roles use `control_task`.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import os
+import pickle
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final
+
+from msgspec import Struct, field
+
+from services.shared.config.options.node import Options
+from services.shared.process.role_plan import RolePlan
+from services.shared.telemetry.log import Level
+
+if TYPE_CHECKING:
+    from services.shared.config.reload.account_changes import AccountChanges
+
+FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
+LOG_PENDING_BYTES_MAX: Final = 1024 * 1024
+READ_BYTES: Final = 65_536
+LENGTH_BYTES: Final = 4
+
+
+class Start(Struct, frozen=True, kw_only=True):
+    """Supervisor to role: the role's plan. Sent first, along with its sockets (see `plan_transfer`)."""
+
+    plan: RolePlan
+
+
+class Stop(Struct, frozen=True, kw_only=True):
+    """Supervisor to role: shut down gracefully. The process is killed after `grace_ns`."""
+
+    grace_ns: int
+
+
+class LameDuck(Struct, frozen=True, kw_only=True):
+    """Supervisor to role: close the client listeners, drain clients, then send `Finished`."""
+
+
+class Reload(Struct, frozen=True, kw_only=True):
+    """Supervisor to role: apply these options, and reread referenced files unless `only_accounts` is set."""
+
+    options: Options
+    loaded_at_ns: int
+    only_accounts: bool = False
+
+
+class ChangeAccounts(Struct, frozen=True, kw_only=True):
+    """Supervisor to role: apply these account changes. Acknowledged like `Reload`."""
+
+    changes: AccountChanges
+    loaded_at_ns: int
+
+
+class ReloadOutcome(Struct, frozen=True, kw_only=True):
+    """Supervisor to role: the result of `RequestReload` or `ApplyJwts`. `error` is empty if all roles applied it."""
+
+    request_id: int
+    error: str = ""
+
+
+class StreamsReady(Struct, frozen=True, kw_only=True):
+    """Supervisor to router: the jetstream_node is ready."""
+
+
+class Ready(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: startup is complete. `ports` lists ports that the role opened itself."""
+
+    ports: Mapping[str, int] = field(default_factory=dict)
+
+
+class LogLine(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: a log line."""
+
+    level: Level
+    text: str
+
+
+class LinesDropped(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: `count` log lines were dropped because the channel was full."""
+
+    count: int
+
+
+class RequestReload(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: a system request asked for a config reload."""
+
+    request_id: int
+
+
+class ApplyJwts(Struct, frozen=True, kw_only=True):
+    """Resolver to supervisor: apply these JWTs, keyed by account. An empty token removes the account."""
+
+    request_id: int
+    tokens: Mapping[str, str]
+
+
+class LookupAccount(Struct, frozen=True, kw_only=True):
+    """Router to resolver, via the supervisor: a connection is waiting for an account that is not loaded."""
+
+    account: str
+
+
+class AccountLookupDone(Struct, frozen=True, kw_only=True):
+    """Resolver to routers, via the supervisor: the lookup finished, and the account is loaded if it was found."""
+
+    account: str
+
+
+class ReloadAck(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: the `Reload` with this timestamp was applied, or rejected and logged."""
+
+    loaded_at_ns: int
+
+
+class Failed(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: startup failed permanently. The node logs `text` as `[FTL]` and exits."""
+
+    text: str
+
+
+class Finished(Struct, frozen=True, kw_only=True):
+    """Role to supervisor: lame duck mode has closed all clients, and the node may exit."""
+
+
+def _read_only(fields: dict[str, str]) -> MappingProxyType[str, str]:
+    return MappingProxyType(fields)
+
+
+def _reduce_proxy(
+    proxy: MappingProxyType[str, str],
+) -> tuple[Callable[[dict[str, str]], MappingProxyType[str, str]], tuple[dict[str, str]]]:
+    return _read_only, (dict(proxy),)
+
+
+copyreg.pickle(MappingProxyType, _reduce_proxy)  # Options contain read-only mappings, which pickle rejects by default.
+
+ToRole = (
+    Start | Stop | LameDuck | Reload | ChangeAccounts | ReloadOutcome | StreamsReady | LookupAccount | AccountLookupDone
+)
+ToSupervisor = (
+    Ready
+    | LogLine
+    | LinesDropped
+    | RequestReload
+    | ApplyJwts
+    | LookupAccount
+    | AccountLookupDone
+    | ReloadAck
+    | Failed
+    | Finished
+)
+
+
+class ChannelClosedError(Exception):
+    """The other process closed the channel or sent an invalid frame."""
+
+
+class ControlChannel:
+    """One end of the channel. Takes ownership of the descriptor and makes it non-blocking.
+
+    `on_pending` is called when a write would block. The owner should then wait for writability and call `flush`.
+    """
+
+    __slots__ = ("_dropped", "_in", "_out", "fd", "on_pending")
+
+    def __init__(self, fd: int) -> None:
+        os.set_blocking(fd, False)
+        self.fd = fd
+        self.on_pending: Callable[[], None] | None = None
+        self._in = bytearray()
+        self._out = bytearray()
+        self._dropped = 0
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether there is unsent data."""
+        return bool(self._out)
+
+    def send(self, record: ToRole | ToSupervisor) -> None:
+        """Queue a record and flush. If the peer has exited, only `receive` reports it."""
+        self._out += encode_record(record)
+        self.flush()
+
+    def send_log(self, level: Level, text: str) -> None:
+        """Send a log line, or count it as dropped if the send buffer is full."""
+        if len(self._out) > LOG_PENDING_BYTES_MAX:
+            self._dropped += 1
+            return
+        self.send(LogLine(level=level, text=text))
+
+    def flush(self) -> None:
+        """Write as much as possible without blocking. Report dropped lines once the buffer is empty."""
+        while self._out or self._dropped:
+            if not self._out:
+                self._out += encode_record(LinesDropped(count=self._dropped))
+                self._dropped = 0
+            try:
+                sent = os.write(self.fd, self._out)
+            except BlockingIOError:
+                if self.on_pending is not None:
+                    self.on_pending()
+                return
+            except (BrokenPipeError, ConnectionResetError):
+                self._out.clear()
+                return
+            del self._out[:sent]
+
+    def receive(self) -> list[ToRole | ToSupervisor]:
+        """Return the complete records available now. Raise ChannelClosedError at EOF."""
+        try:
+            data = os.read(self.fd, READ_BYTES)
+        except BlockingIOError:
+            return []
+        except ConnectionResetError as error:
+            raise ChannelClosedError from error
+        if not data:
+            raise ChannelClosedError
+        self._in += data
+        return self._take_frames()
+
+    def close(self) -> None:
+        os.close(self.fd)
+
+    def _take_frames(self) -> list[ToRole | ToSupervisor]:
+        records = []
+        offset = 0
+        while len(self._in) - offset >= LENGTH_BYTES:
+            length = int.from_bytes(self._in[offset : offset + LENGTH_BYTES])
+            if length > FRAME_BYTES_MAX:
+                raise ChannelClosedError(f"control frame of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}")
+            end = offset + LENGTH_BYTES + length
+            if len(self._in) < end:
+                break
+            records.append(decode_record(bytes(self._in[offset + LENGTH_BYTES : end])))
+            offset = end
+        del self._in[:offset]
+        return records
+
+
+def encode_record(record: ToRole | ToSupervisor) -> bytes:
+    """Encode a record as a length-prefixed frame."""
+    body = pickle.dumps(record, protocol=5)
+    return len(body).to_bytes(LENGTH_BYTES) + body
+
+
+def decode_record(body: bytes) -> ToRole | ToSupervisor:
+    """Decode a frame body."""
+    record: ToRole | ToSupervisor = pickle.loads(body)
+    return record

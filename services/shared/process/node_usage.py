@@ -1,0 +1,68 @@
+"""Memory, CPU and descriptor usage of a node's processes. Linux only."""
+
+from __future__ import annotations
+
+import os
+from typing import Final
+
+from msgspec import Struct
+
+SUPERVISOR: Final = "supervisor"
+_ROLE_NAME_PREFIX: Final = "nf-"
+"""Prefix of the process names that the supervisor gives to roles."""
+_USER_TICKS, _SYSTEM_TICKS, _START_TICKS, _RESIDENT_PAGES = 13, 14, 21, 23
+"""Zero-based field indexes in /proc/PID/stat; see proc(5)."""
+
+
+class RoleUsage(Struct, frozen=True, kw_only=True):
+    """Resource usage of one role. `started_s` is Unix time."""
+
+    role: str
+    cpu_s: float
+    resident_bytes: int
+    open_fds: int
+    started_s: float
+
+
+def node_usage(supervisor_pid: int) -> list[RoleUsage]:
+    """Return the usage of the supervisor and its roles."""
+    try:
+        with open(f"/proc/{supervisor_pid}/task/{supervisor_pid}/children", "rb") as children:
+            pids = [int(pid) for pid in children.read().split()]
+    except OSError:
+        pids = [os.getpid()]
+    booted_s = _boot_time_s()
+    usages = [usage for pid in (supervisor_pid, *pids) if (usage := _usage(pid, booted_s=booted_s)) is not None]
+    # A fresh fork still has the supervisor's name, so keep the first entry for each name.
+    return list({usage.role: usage for usage in reversed(usages)}.values())[::-1]
+
+
+def own_usage() -> RoleUsage | None:
+    """Return the usage of this process."""
+    return _usage(os.getpid(), booted_s=_boot_time_s())
+
+
+def _boot_time_s() -> float:
+    with open("/proc/stat", "rb") as stat:
+        return next((float(line.split()[1]) for line in stat if line.startswith(b"btime ")), 0.0)
+
+
+def _usage(pid: int, *, booted_s: float) -> RoleUsage | None:
+    """Return a process's usage, or None if it has exited."""
+    try:
+        with open(f"/proc/{pid}/stat", "rb") as stat:
+            before, _, after = stat.read().rpartition(b")")
+        # Newer kernels report the descriptor count as the directory size.
+        open_fds = os.stat(f"/proc/{pid}/fd").st_size or len(os.listdir(f"/proc/{pid}/fd"))
+    except OSError:
+        return None
+    name = before.partition(b"(")[2].decode(errors="replace")
+    fields = [b"", b"", *after.split()]
+    ticks_per_s = os.sysconf("SC_CLK_TCK")
+    return RoleUsage(
+        role=name.removeprefix(_ROLE_NAME_PREFIX) if name.startswith(_ROLE_NAME_PREFIX) else SUPERVISOR,
+        cpu_s=(int(fields[_USER_TICKS]) + int(fields[_SYSTEM_TICKS])) / ticks_per_s,
+        resident_bytes=int(fields[_RESIDENT_PAGES]) * os.sysconf("SC_PAGE_SIZE"),
+        open_fds=open_fds,
+        started_s=booted_s + int(fields[_START_TICKS]) / ticks_per_s,
+    )

@@ -1,0 +1,158 @@
+"""Starts roles by forking the supervisor without exec, so that loaded modules are shared.
+
+The caller must be single-threaded. The child dies with its parent, keeps only its own descriptors, and ignores signals
+sent to the process group.
+
+Imports dominate startup, so the child imports its module first and then waits for its plan. This lets the parent fork
+before it reads options or opens sockets. Keep this module's top-level imports minimal. Garbage collection is paused
+until the plan arrives.
+"""
+
+from __future__ import annotations
+
+import gc
+import os
+import signal
+import socket
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NoReturn
+
+from msgspec import Struct
+
+from services.shared.process import garbage
+from services.shared.process.fast_exit import exit_immediately, flush_output
+
+if TYPE_CHECKING:
+    from services.shared.process.role_plan import RolePlan
+
+EXIT_CRASHED: Final = 70
+_IGNORED: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGPIPE)
+
+
+class ForkedRole(Struct, frozen=True, kw_only=True):
+    """A forked role that has not received its plan. The parent owns both descriptors.
+
+    `control` is the parent's end of the control channel; `output` carries the role's stdout and stderr.
+    """
+
+    pid: int
+    control: int
+    output: int
+
+
+def fork_role(*, module: str, comm: str, title: str) -> ForkedRole:
+    """Fork a child that imports `module`, waits for a plan and calls `module.run(plan)`.
+
+    `comm` and `title` are the name and arguments shown by `ps`.
+    """
+    parent = os.getpid()
+    fill_standard_descriptors()
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    output, child_output = os.pipe2(os.O_CLOEXEC)
+    gc.freeze()  # Keeps the collector from dirtying copy-on-write pages.
+    flush_output()
+    pid = os.fork()
+    if pid == 0:
+        _child_main(module, comm=comm, title=title, control=theirs.fileno(), output=child_output, parent=parent)
+    theirs.close()
+    os.close(child_output)
+    os.set_blocking(output, False)
+    return ForkedRole(pid=pid, control=ours.detach(), output=output)
+
+
+def fill_standard_descriptors() -> None:
+    """Open /dev/null on any of descriptors 0 to 2 that are closed, so that their numbers are not reused."""
+    while True:
+        fd = os.open(os.devnull, os.O_RDWR)
+        if fd > 2:
+            os.close(fd)
+            return
+
+
+def _child_main(module: str, *, comm: str, title: str, control: int, output: int, parent: int) -> NoReturn:
+    code = EXIT_CRASHED
+    try:
+        _exit_with_parent(parent)
+        _reset_signals_and_fds(control=control, output=output)
+        _set_title(comm, title)
+        garbage.pause()
+        run = _import_run(module)
+        plan = _wait_for_plan(control)
+        garbage.resume()
+        code = EXIT_CRASHED if plan is None else run(plan)
+    except SystemExit as end:
+        code = end.code if isinstance(end.code, int) else EXIT_CRASHED
+    except BaseException:
+        import traceback
+
+        traceback.print_exc()
+    finally:
+        # sys.exit would run the parent's atexit handlers.
+        exit_immediately(code)
+
+
+def _exit_with_parent(parent: int) -> None:
+    from services.shared.process.parent_death import ParentGoneError, set_parent_death_signal
+
+    try:
+        set_parent_death_signal(signal.SIGKILL, parent=parent)
+    except ParentGoneError as error:
+        raise SystemExit(EXIT_CRASHED) from error
+
+
+def _reset_signals_and_fds(*, control: int, output: int) -> None:
+    import faulthandler
+
+    signal.set_wakeup_fd(-1)
+    for signum in _IGNORED:
+        signal.signal(signum, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    os.dup2(output, 1)
+    os.dup2(output, 2)
+    close_fds_except({control})
+    faulthandler.enable(file=2)
+    faulthandler.register(signal.SIGQUIT, file=2, all_threads=True, chain=True)
+
+
+def _set_title(comm: str, title: str) -> None:
+    from services.shared.process.title import set_arguments, set_process_name
+
+    set_process_name(comm)
+    set_arguments([title])
+
+
+def close_fds_except(kept: set[int]) -> None:
+    """Close every descriptor above 2 that is not in `kept`."""
+    first = 3
+    for fd in sorted(kept):
+        if fd >= first:
+            os.closerange(first, fd)
+            first = fd + 1
+    os.closerange(first, _descriptors_max())
+
+
+def _descriptors_max() -> int:
+    try:
+        return max(int(name) for name in os.listdir("/proc/self/fd")) + 1
+    except (OSError, ValueError):
+        return 65_536
+
+
+def _import_run(module: str) -> Callable[[RolePlan], int]:
+    from importlib import import_module
+
+    run: Callable[[RolePlan], int] = import_module(module).run
+    return run
+
+
+def _wait_for_plan(control: int) -> RolePlan | None:
+    """Return the plan, or None if the parent does not need this role."""
+    from services.shared.process.control import ChannelClosedError
+    from services.shared.process.plan_transfer import receive_plan
+
+    try:
+        return receive_plan(control)
+    except ChannelClosedError:
+        return None

@@ -1,0 +1,1 @@
+"""The connection between a role and its node's router."""

@@ -1,0 +1,33 @@
+"""The INFO lines that the control planes of a router and a jetstream_node exchange over their role link."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class RouterInfo(msgspec.Struct, frozen=True):
+    """The router's view of the node and cluster. Sent on each new link and on every change."""
+
+    expected_nodes: int
+    """Upper bound on the number of JetStream nodes, based on the configured routes."""
+    connected: frozenset[str] = frozenset()
+    """IDs of the servers whose route pool is fully connected."""
+    extends_hub: bool = False
+    """This node is a leafnode in its hub's JetStream domain, and the hub provides JetStream."""
+    joins_nats_server: bool = False
+    """A route peer is a nats-server running JetStream in this node's domain."""
+    lame_duck: bool = False
+    reloaded_ns: int = 0
+    """Time of the router's last config reload."""
+
+
+class JetStreamInfo(msgspec.Struct, frozen=True):
+    """The jetstream_node's response to `RouterInfo`."""
+
+    defers_to_hub: bool
+    """This node does not handle API requests, so they may be forwarded to the hub."""
+
+
+def info_line(info: msgspec.Struct) -> bytes:
+    """Encode `info` as an INFO line."""
+    return b"INFO " + msgspec.json.encode(info) + b"\r\n"

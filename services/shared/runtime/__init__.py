@@ -1,1 +1,0 @@
-"""What touches the world: processes, sockets, descriptors, the clock. The only library that may load trio."""

@@ -1,0 +1,1 @@
+"""System account services shared by all roles: `$SYS` requests, events and heartbeats."""

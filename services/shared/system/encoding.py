@@ -1,0 +1,32 @@
+"""`Accept-Encoding` handling for system requests. Only `gzip` is supported; other encodings get `identity`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_HEAD: Final = b"NATS/1.0\r\n"
+_ACCEPT: Final = b"accept-encoding"
+
+
+def encode_response(text: bytes, *, request_headers: bytes) -> dict[str, bytes]:
+    """Return the response headers and body, compressed if the request accepts gzip."""
+    accepted = _header(request_headers, _ACCEPT)
+    if not accepted:
+        return {"headers": b"", "body": text}
+    if b"gzip" in accepted.lower():
+        import gzip
+
+        return {"headers": _block(b"gzip"), "body": gzip.compress(text, compresslevel=5)}
+    return {"headers": _block(b"identity"), "body": text}
+
+
+def _block(encoding: bytes) -> bytes:
+    return _HEAD + b"Content-Encoding: " + encoding + b"\r\n\r\n"
+
+
+def _header(block: bytes, header_name: bytes) -> bytes:
+    for line in block.split(b"\r\n")[1:]:
+        name, _, value = line.partition(b":")
+        if name.strip().lower() == header_name:
+            return value.strip()
+    return b""

@@ -1,0 +1,94 @@
+"""Tracks remote servers by their system heartbeats.
+
+The table is bounded, so forged heartbeats from a system account user cannot exhaust memory.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final, NamedTuple
+
+SERVER_TIMEOUT_NS: Final = 150_000_000_000
+"""A server is removed after this long without a heartbeat."""
+SWEEP_NS: Final = 90_000_000_000
+"""Interval between checks for timed-out servers."""
+SERVERS_MAX: Final = 10_000
+
+_ID_TOKEN_INDEX: Final = 2
+
+
+class KnownServers:
+    """Live servers by ID, excluding `own_id`."""
+
+    __slots__ = ("_clusters", "_last_seen_ns", "_names", "_own_id", "_sweep_at_ns")
+
+    def __init__(self, own_id: str) -> None:
+        self._own_id = own_id
+        self._last_seen_ns: dict[str, int] = {}
+        self._names: dict[str, str] = {}
+        self._clusters: dict[str, str] = {}
+        self._sweep_at_ns = 0
+
+    def ids(self) -> frozenset[str]:
+        return frozenset(self._last_seen_ns)
+
+    def names(self) -> dict[str, str]:
+        """Return the names of live servers by ID."""
+        return {server_id: self._names[server_id] for server_id in self._last_seen_ns}
+
+    def cluster_of(self, server_id: str) -> str:
+        """Return the server's cluster, or an empty string if it is unknown or not clustered."""
+        return self._clusters.get(server_id, "")
+
+    def on_heartbeat(self, server_id: str, now_ns: int, *, name: str = "", cluster: str = "") -> bool:
+        """Record a heartbeat and return whether the server is new."""
+        if server_id == self._own_id:
+            return False
+        new = server_id not in self._last_seen_ns
+        if new and len(self._last_seen_ns) >= SERVERS_MAX:
+            return False
+        self._last_seen_ns[server_id] = now_ns
+        self._names[server_id] = name or server_id
+        self._clusters[server_id] = cluster
+        return new
+
+    def on_shutdown(self, server_id: str) -> None:
+        """Remove a server that announced its shutdown."""
+        self._last_seen_ns.pop(server_id, None)
+        self._names.pop(server_id, None)
+        self._clusters.pop(server_id, None)
+
+    def sweep(self, now_ns: int) -> None:
+        """Remove timed-out servers, at most once per `SWEEP_NS`."""
+        if now_ns < self._sweep_at_ns:
+            return
+        self._sweep_at_ns = now_ns + SWEEP_NS
+        self._last_seen_ns = {
+            server_id: last_seen_ns
+            for server_id, last_seen_ns in self._last_seen_ns.items()
+            if now_ns - last_seen_ns <= SERVER_TIMEOUT_NS
+        }
+        self._names = self.names()
+        self._clusters = {server_id: self._clusters[server_id] for server_id in self._last_seen_ns}
+
+
+class Sender(NamedTuple):
+    """The server that published a system event."""
+
+    id: str = ""
+    name: str = ""
+    cluster: str = ""
+
+
+def parse_sender(subject: bytes, body: bytes) -> Sender:
+    """Return an event's sender, or an empty `Sender` unless subject and body name the same server."""
+    tokens = subject.decode(errors="replace").split(".")
+    server_id = tokens[_ID_TOKEN_INDEX] if len(tokens) > _ID_TOKEN_INDEX else ""
+    try:
+        event = json.loads(body)
+    except (ValueError, RecursionError):
+        return Sender()
+    block = event.get("server", event) if isinstance(event, dict) else None
+    if not isinstance(block, dict) or block.get("id") != server_id:
+        return Sender()
+    return Sender(server_id, str(block.get("name", "")), str(block.get("cluster", "")))

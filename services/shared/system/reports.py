@@ -1,0 +1,127 @@
+"""natsfleet-specific monitoring responses: the router's `NODEZ` and the jetstream_node's `GROUPZ`.
+
+Nodes are identified by server name.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class Process(msgspec.Struct, frozen=True):
+    """Resource usage of one role. `started_s` is Unix time."""
+
+    role: str
+    cpu_s: float
+    resident_bytes: int
+    open_fds: int
+    started_s: float
+
+
+class Expiry(msgspec.Struct, frozen=True):
+    """When a certificate or JWT expires, in Unix time."""
+
+    kind: str
+    name: str
+    time_s: float
+
+
+class RouterReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to `NODEZ`."""
+
+    version: str
+    has_jetstream: bool
+    processes: list[Process]
+    expiries: list[Expiry]
+    unreachable_routes: list[str]
+    """Host and port of configured routes without a connection."""
+    leaf_remotes: int
+    leaf_remotes_connected: int
+
+
+class Histogram(msgspec.Struct, frozen=True):
+    """Cumulative buckets with their upper bounds."""
+
+    bounds_s: list[float] = []
+    buckets: list[int] = []
+    count: int = 0
+    sum_s: float = 0.0
+
+
+class Disk(msgspec.Struct, frozen=True):
+    """The store's file system and the WAL. Sizes are 0 where the file system reports none."""
+
+    total_bytes: int = 0
+    free_bytes: int = 0
+    wal_bytes: int = 0
+    fsync: Histogram = Histogram()
+
+
+class Follower(msgspec.Struct, frozen=True):
+    """A replica as its leader sees it. `lag` is in Raft entries."""
+
+    name: str
+    is_current: bool
+    lag: int = 0
+
+
+class Replica(msgspec.Struct, frozen=True, kw_only=True):
+    """One node's replica of a Raft group. `problem` is empty if it is a caught-up voter with a leader."""
+
+    problem: str = ""
+    leader: str = ""
+    term: int = 0
+    voters: list[str] = []
+    is_changing: bool = False
+    followers: list[Follower] = []
+    """Known only on the leader."""
+
+
+class Group(msgspec.Struct, frozen=True, kw_only=True):
+    """The assignment of a stream, or of the meta group if the names are empty. `replica` is None on non-members."""
+
+    account: str = ""
+    stream: str = ""
+    storage: str = "file"
+    configured_replicas: int
+    peers: list[str]
+    is_moving: bool = False
+    replica: Replica | None = None
+
+    @property
+    def title(self) -> str:
+        """The group's display name."""
+        return f"stream '{self.account} > {self.stream}'" if self.stream else "the meta group"
+
+
+class ConsumerStatus(msgspec.Struct, frozen=True):
+    """A consumer's delivery state.
+
+    `held_back` names the rule blocking delivery; `stuck_since` marks an unexplained stall.
+    """
+
+    name: str
+    num_pending: int
+    num_ack_pending: int
+    num_redelivered: int
+    num_waiting: int
+    held_back: str = ""
+    stuck_since: str = ""
+
+
+class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The response to `GROUPZ`."""
+
+    name: str
+    reachable: dict[str, str]
+    """Server IDs of the JetStream nodes with recent heartbeats, including this one."""
+    groups: list[Group]
+    is_lame_duck: bool = False
+    storage_error: str = ""
+    disk: Disk = Disk()
+    elections: int = 0
+    cluster_protocol: int = 0
+    store_format: int = 0
+    process: Process | None = None
+    consumers: list[ConsumerStatus] = []
+    """Consumers of the requested stream, if this node is its leader."""

@@ -1,0 +1,73 @@
+"""The `server` object of system messages."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from msgspec import Struct
+
+from services.shared.cluster.advertised import configured_cluster
+from services.shared.config.options.node import Options
+from services.shared.process.role_plan import Identity
+from services.shared.telemetry.release import COMPATIBLE_RELEASE
+from services.shared.wire.times import rfc3339
+
+FEATURE_FLAGS: Final[Mapping[str, bool]] = {
+    "js_ack_fc_v2": False,
+    "js_api_reply_v2": False,
+    "js_raft_delete_range": True,
+    "js_snapshot_sources": False,
+}
+
+JETSTREAM_FLAGS: Final = 1
+"""The `flags` value of a server with JetStream enabled."""
+
+
+class ServerInfo(Struct, frozen=True, kw_only=True):
+    """A server's description in system messages. `cluster` and `domain` are empty if unset."""
+
+    name: str
+    host: str
+    id: str
+    cluster: str = ""
+    domain: str = ""
+    tags: tuple[str, ...] = ()
+    metadata: Mapping[str, str]
+    jetstream: bool = False
+    flags: int = 0
+
+    def to_json(self, *, seq: int, now_ns: int) -> dict[str, Any]:
+        """Return the `server` object for message number `seq`."""
+        block: dict[str, Any] = {"name": self.name, "host": self.host, "id": self.id}
+        if self.cluster:
+            block["cluster"] = self.cluster
+        if self.domain:
+            block["domain"] = self.domain
+        block["ver"] = COMPATIBLE_RELEASE
+        if self.tags:
+            block["tags"] = list(self.tags)
+        if self.metadata:
+            block["metadata"] = dict(self.metadata)
+        block["feature_flags"] = dict(FEATURE_FLAGS)
+        return block | {"jetstream": self.jetstream, "flags": self.flags, "seq": seq, "time": rfc3339(now_ns)}
+
+
+def server_info(options: Options, identity: Identity) -> ServerInfo:
+    return ServerInfo(
+        name=identity.server_name or identity.server_id,
+        host=options.host,
+        id=identity.server_id,
+        cluster=_cluster(options),
+        tags=options.server_tags,
+        metadata=options.server_metadata,
+        domain=options.jetstream.domain if options.jetstream is not None else "",
+        jetstream=options.jetstream is not None,
+        flags=JETSTREAM_FLAGS if options.jetstream is not None else 0,
+    )
+
+
+def _cluster(options: Options) -> str:
+    """Return the cluster name from the `cluster` or `gateway` block."""
+    blocks = (block for block in (configured_cluster(options), options.gateway) if block is not None and block.port)
+    return next((block.name for block in blocks if block.name), "")

@@ -1,0 +1,418 @@
+"""The supervisor's event loop: waits for signals, control messages and timers.
+
+Events are handled one at a time, in order, and only `poll` blocks. A role that dies is restarted while the others keep
+running. The loop ends when all roles have exited after a shutdown. It uses no threads, so forking stays safe. The
+signal, restart and shutdown policies are in `lifecycle`; `reload.pending` decides when a reload is complete.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import time
+from typing import Final, assert_never
+
+from services.shared.process.control import (
+    AccountLookupDone,
+    ApplyJwts,
+    ChangeAccounts,
+    Failed,
+    Finished,
+    LameDuck,
+    LinesDropped,
+    LogLine,
+    LookupAccount,
+    Ready,
+    ReloadAck,
+    ReloadOutcome,
+    RequestReload,
+    Stop,
+    StreamsReady,
+    ToSupervisor,
+)
+from services.shared.process.control import Reload as ReloadOrder
+from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from services.shared.process.signal_pipe import SignalPipe
+from services.supervisor.lifecycle.restarts import CrashHistory, GiveUp, RestartAt, decide_restart
+from services.supervisor.lifecycle.shutdown import Kill, RequestStop, Shutdown
+from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
+from services.supervisor.log.banner import ready_lines
+from services.supervisor.log.writer import LogWriter
+from services.supervisor.node.roles import JETSTREAM, RESOLVER
+from services.supervisor.node.state import Node
+from services.supervisor.process.fork import fork
+from services.supervisor.process.role_process import RoleProcess, describe_exit
+from services.supervisor.reload.pending import PendingReload
+from services.supervisor.reload.reloader import Reloader
+from services.supervisor.reload.result import ReloadError, ReloadResult
+from services.supervisor.status.files import StatusFiles
+
+CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
+"""How long a role may keep running after its control channel closes, before it is killed."""
+QUIT_DUMP_SECONDS: Final = 0.5
+EXIT_FAILED: Final = 1
+EXIT_QUIT: Final = 2
+_CLIENT_LISTENERS: Final = (NATS_LISTENER, WEBSOCKET_LISTENER)
+
+
+class SupervisorLoop:
+    """Supervises the roles of a node after their first start."""
+
+    def __init__(
+        self,
+        node: Node,
+        *,
+        identity: Identity,
+        running: dict[str, RoleProcess],
+        log: LogWriter,
+        status_files: StatusFiles,
+        reloader: Reloader,
+    ) -> None:
+        self._node = node
+        self._identity = identity
+        self._running = running
+        self._log = log
+        self._status_files = status_files
+        self._reloader = reloader
+        self._specs = {spec.name: spec for spec in node.plan.roles}
+        self._histories = {name: CrashHistory() for name in self._specs}
+        self._restarts: dict[str, int] = {}
+        self._incarnations = dict.fromkeys(self._specs, 0)
+        self._finished: set[str] = set()
+        self._pending_reload: PendingReload | None = None
+        self._enter_phase(Phase.SERVING)
+        self._ready_logged = False
+        self._shutdown: Shutdown | None = None
+        self._exit_code = 0
+
+    def run(self, signals: SignalPipe) -> int:
+        """Run until all roles have exited after a shutdown, and return the exit code."""
+        self._status_files.start(since=_now())
+        self._reap()  # children may have exited before SIGCHLD was handled
+        while True:
+            self._run_timers(time.monotonic_ns())
+            if self._shutdown is not None and not self._running:
+                return self._exit_code
+            self._wait(signals)
+
+    # Polling
+
+    def _wait(self, signals: SignalPipe) -> None:
+        poller = select.poll()
+        poller.register(signals.fileno(), select.POLLIN)
+        by_channel = {process.channel.fd: process for process in self._running.values() if not process.is_closed}
+        by_output = {process.output_fileno(): process for process in self._running.values()}
+        by_output.pop(-1, None)
+        for fd, process in by_channel.items():
+            poller.register(fd, select.POLLIN | (select.POLLOUT if process.channel.has_pending else 0))
+        for fd in by_output:
+            poller.register(fd, select.POLLIN)
+        log_fd = self._log.pending_fileno()
+        if log_fd is not None:
+            poller.register(log_fd, select.POLLOUT)
+        for fd, events in poller.poll(self._timeout_ms(time.monotonic_ns())):
+            if fd == log_fd:
+                self._log.flush()
+            elif fd in by_channel:
+                self._serve_channel(by_channel[fd], events)
+            elif fd in by_output:
+                self._log_output(by_output[fd], by_output[fd].read_output())
+        # Handle signals last, so that a role's final messages are processed before its exit.
+        for signum in signals.read():
+            self._on_signal(signum)
+
+    def _timeout_ms(self, now_ns: int) -> int | None:
+        deadlines = list(self._restarts.values())
+        deadlines += [process.kill_at_ns for process in self._running.values() if process.kill_at_ns is not None]
+        deadlines += [self._pending_reload.deadline_ns] if self._pending_reload is not None else []
+        if self._shutdown is not None:
+            deadline = self._shutdown.next_deadline_ns(frozenset(self._running))
+            deadlines += [deadline] if deadline is not None else []
+        if not deadlines:
+            return None
+        return max(0, -((now_ns - min(deadlines)) // 1_000_000))  # rounded up
+
+    def _serve_channel(self, process: RoleProcess, events: int) -> None:
+        if events & select.POLLOUT:
+            process.channel.flush()
+        if not events & ~select.POLLOUT:
+            return
+        for record in process.receive():
+            self._on_message(process, record)
+        if process.is_closed and process.kill_at_ns is None:
+            process.kill_at_ns = time.monotonic_ns() + CLOSED_CHANNEL_GRACE_NS
+
+    def _run_timers(self, now_ns: int) -> None:
+        for process in self._running.values():
+            if process.kill_at_ns is not None and now_ns >= process.kill_at_ns:
+                process.kill_at_ns = None
+                process.kill()
+        if self._pending_reload is not None and self._pending_reload.is_complete(now_ns=now_ns):
+            self._complete_reload(self._pending_reload)
+        if self._shutdown is not None:
+            self._step_shutdown(self._shutdown, now_ns)
+            return
+        for name in [name for name, at_ns in self._restarts.items() if now_ns >= at_ns]:
+            del self._restarts[name]
+            self._restart(name)
+
+    # Signals
+
+    def _on_signal(self, signum: int) -> None:
+        line = format_trapped_line(signum)
+        if line is not None:
+            self._log.write("INF", line)
+        action = decide_action(signum, self._phase, in_phase_ns=time.monotonic_ns() - self._phase_since_ns)
+        match action:
+            case SignalAction.REAP:
+                self._reap()
+            case SignalAction.STOP:
+                self._begin_shutdown()
+            case SignalAction.FORCE_STOP:
+                if self._shutdown is not None:
+                    self._shutdown.force()
+            case SignalAction.RELOAD:
+                self._reload()
+            case SignalAction.REOPEN_LOG:
+                self._log.reopen()
+            case SignalAction.LAME_DUCK:
+                self._enter_lame_duck()
+            case SignalAction.DUMP_AND_QUIT:
+                self._dump_and_quit()
+            case SignalAction.IGNORE:
+                return
+            case _:
+                assert_never(action)
+
+    def _enter_phase(self, phase: Phase) -> None:
+        self._phase = phase
+        self._phase_since_ns = time.monotonic_ns()
+
+    def _reload(self, *, requester: tuple[RoleProcess, int] | None = None) -> None:
+        """Reload the configuration.
+
+        Completion is logged, and reported to `requester`, once every role has applied it.
+        """
+        try:
+            reloaded = self._reloader.reload()
+        except ReloadError as error:
+            self._log.write("ERR", f"Failed to reload server configuration: {error}")
+            if requester is not None:
+                requester[0].send(ReloadOutcome(request_id=requester[1], error=str(error)))
+            return
+        self._broadcast_reload(reloaded, requester=requester)
+
+    def _broadcast_reload(self, reloaded: ReloadResult, *, requester: tuple[RoleProcess, int] | None) -> None:
+        """Send the new options to every role."""
+        if self._pending_reload is not None:
+            self._complete_reload(self._pending_reload)  # log the previous reload's completion first
+        *changes, final_line = reloaded.lines
+        for line in changes:
+            self._log.write(reloaded.level, line)
+        self._status_files.apply_reload(reloaded.options)
+        pending = self._pending_reload = PendingReload(
+            roles=self._running,
+            line=final_line,
+            loaded_at_ns=time.time_ns(),
+            now_ns=time.monotonic_ns(),
+            requester=requester and (requester[0].spec.name, requester[1]),
+            level=reloaded.level,
+        )
+        for process in self._running.values():
+            if reloaded.changes is not None:
+                process.send(ChangeAccounts(changes=reloaded.changes, loaded_at_ns=pending.loaded_at_ns))
+                continue
+            process.send(ReloadOrder(options=reloaded.options, loaded_at_ns=pending.loaded_at_ns))
+
+    def _complete_reload(self, pending: PendingReload) -> None:
+        """Log that the reload is complete and notify the requester, if any."""
+        self._pending_reload = None
+        self._log.write(pending.level, pending.line)
+        if pending.requester is not None and pending.requester[0] in self._running:
+            role, request_id = pending.requester
+            self._running[role].send(ReloadOutcome(request_id=request_id))
+
+    def _enter_lame_duck(self) -> None:
+        self._enter_phase(Phase.LAME_DUCK)
+        self._restarts.clear()
+        self._log.write("INF", "Entering lame duck mode, stop accepting new clients")
+        # The kernel keeps accepting connections as long as any process holds the listening socket.
+        self._node.close_listeners(_CLIENT_LISTENERS)
+        for process in self._running.values():
+            process.send(LameDuck())
+        self._end_lame_duck_if_finished()
+
+    def _end_lame_duck_if_finished(self) -> None:
+        essential = {name for name, spec in self._specs.items() if spec.essential}
+        if self._phase is Phase.LAME_DUCK and not (essential & set(self._running)) - self._finished:
+            self._begin_shutdown()
+
+    def _begin_shutdown(self) -> None:
+        if self._shutdown is not None:
+            return
+        self._enter_phase(Phase.STOPPING)
+        self._restarts.clear()
+        self._log.write("INF", "Initiating Shutdown...")
+        self._shutdown = Shutdown(self._specs)
+
+    def _step_shutdown(self, shutdown: Shutdown, now_ns: int) -> None:
+        for action in shutdown.step(frozenset(self._running), now_ns=now_ns):
+            match action:
+                case RequestStop():
+                    self._running[action.role].send(Stop(grace_ns=action.grace_ns))
+                case Kill():
+                    self._log.write("WRN", f"Role {action.role} did not stop in time, killing it")
+                    self._running[action.role].kill()
+                case _:
+                    assert_never(action)
+
+    def _dump_and_quit(self) -> None:
+        """Dump the stacks of all processes to standard error and exit immediately."""
+        import faulthandler  # lazy: only needed here
+
+        deadline = time.monotonic() + QUIT_DUMP_SECONDS
+        for process in self._running.values():
+            process.kill(signal.SIGQUIT)
+        stderr = select.poll()
+        stderr.register(2, select.POLLOUT)
+        if any(event & select.POLLOUT for _, event in stderr.poll(0)):
+            faulthandler.dump_traceback(file=2)
+        while self._running and time.monotonic() < deadline:
+            self._reap()
+            time.sleep(0.01)
+        self._status_files.close()
+        self._log.close()
+        os._exit(EXIT_QUIT)
+
+    # Roles
+
+    def _on_message(self, process: RoleProcess, record: ToSupervisor) -> None:
+        match record:
+            case LogLine():
+                self._log.write(record.level, record.text)
+            case LinesDropped():
+                self._log.write("WRN", f"Role {process.spec.name} dropped {record.count} log lines")
+            case Ready():
+                self._on_ready(process, record)
+            case Failed():
+                self._log.write("FTL", record.text)
+                self._exit_code = EXIT_FAILED
+                self._begin_shutdown()
+            case Finished():
+                self._finished.add(process.spec.name)
+                self._end_lame_duck_if_finished()
+            case RequestReload():
+                self._reload(requester=(process, record.request_id))
+            case ApplyJwts():
+                self._broadcast_reload(
+                    self._reloader.update_accounts(record.tokens), requester=(process, record.request_id)
+                )
+            case LookupAccount() | AccountLookupDone():
+                self._relay_account_lookup(record)
+            case ReloadAck():
+                if self._pending_reload is not None:
+                    self._pending_reload.on_applied(process.spec.name, loaded_at_ns=record.loaded_at_ns)
+            case _:
+                assert_never(record)
+
+    def _relay_account_lookup(self, record: LookupAccount | AccountLookupDone) -> None:
+        """Relay an account lookup from a router to the resolver, or the result back."""
+        for process in self._running.values():
+            if (RESOLVER in process.spec.needs) == isinstance(record, LookupAccount):
+                process.send(record)
+
+    def _on_ready(self, process: RoleProcess, record: Ready) -> None:
+        name = process.spec.name
+        process.ready_since_ns = time.monotonic_ns()
+        ports = self._node.get_ports(process.spec)
+        self._status_files.mark_ready(name, pid=process.pid, ports={**ports, **record.ports}, since=_now())
+        if process.incarnation > 0:
+            self._log.write("INF", f"Role {name} is ready again (pid {process.pid})")
+        if JETSTREAM in process.spec.needs:
+            for other in self._running.values():
+                if other.spec.number:
+                    other.send(StreamsReady())
+        if self._ready_logged or self._phase is not Phase.SERVING or not self._essential_roles_ready():
+            return
+        self._ready_logged = True
+        options = self._reloader.options
+        for level, text in ready_lines(options, self._node.plan, addresses=self._node.addresses):
+            self._log.write(level, text)
+        self._status_files.write_ports_file(options.ports_file_dir)
+
+    def _essential_roles_ready(self) -> bool:
+        return all(
+            name in self._running and self._running[name].ready_since_ns is not None
+            for name, spec in self._specs.items()
+            if spec.essential
+        )
+
+    def _log_output(self, process: RoleProcess, lines: list[str]) -> None:
+        for line in lines:
+            self._log.write("ERR", f"Role {process.spec.name}: {line}")
+
+    def _reap(self) -> None:
+        while True:
+            try:
+                pid, status = os.waitpid(-1, os.WNOHANG)  # also reaps orphans when running as PID 1
+            except ChildProcessError:
+                return
+            if pid == 0:
+                return
+            for process in list(self._running.values()):
+                if process.pid == pid:
+                    self._on_exit(process, status)
+
+    def _on_exit(self, process: RoleProcess, status: int) -> None:
+        name = process.spec.name
+        records, lines = process.drain()
+        for record in records:
+            self._on_message(process, record)
+        self._log_output(process, lines)
+        process.close()
+        del self._running[name]
+        if self._pending_reload is not None:
+            self._pending_reload.on_role_exit(name)
+        self._status_files.mark_down(name)
+        if self._phase is Phase.STOPPING:
+            return
+        exit_message = f"Role {name} (pid {process.pid}) {describe_exit(status)}"
+        if self._phase is Phase.LAME_DUCK:
+            self._log.write("ERR", f"{exit_message} in lame duck mode")
+            self._end_lame_duck_if_finished()
+            return
+        self._schedule_restart(process, exit_message)
+
+    def _schedule_restart(self, process: RoleProcess, exit_message: str) -> None:
+        name = process.spec.name
+        now_ns = time.monotonic_ns()
+        decision = decide_restart(self._histories[name], ready_since_ns=process.ready_since_ns, now_ns=now_ns)
+        match decision:
+            case RestartAt():
+                wait_ms = (decision.at_ns - now_ns) // 1_000_000
+                self._log.write("ERR", f"{exit_message}, restarting {f'in {wait_ms} ms' if wait_ms else 'immediately'}")
+                self._histories[name] = decision.history
+                self._restarts[name] = decision.at_ns
+            case GiveUp():
+                self._log.write("ERR", exit_message)
+                reason = f"it exited {decision.failed_starts} times before becoming ready"
+                self._log.write("FTL", f"Role {name} failed to start: {reason}")
+                self._exit_code = EXIT_FAILED
+                self._begin_shutdown()
+            case _:
+                assert_never(decision)
+
+    def _restart(self, name: str) -> None:
+        self._incarnations[name] += 1
+        spec = self._specs[name]
+        process = RoleProcess(spec, fork(spec), incarnation=self._incarnations[name])
+        self._running[name] = process
+        options, incarnation = self._reloader.options, process.incarnation
+        process.start(
+            self._node.build_role_plan(spec, options=options, identity=self._identity, incarnation=incarnation)
+        )
+
+
+def _now() -> str:
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())

@@ -1,0 +1,1 @@
+"""Restart, shutdown and signal policy."""

@@ -1,0 +1,1 @@
+"""Log output and the startup banner."""

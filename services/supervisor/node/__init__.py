@@ -1,0 +1,1 @@
+"""Planning of a node's roles and listeners."""

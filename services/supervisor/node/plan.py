@@ -1,0 +1,201 @@
+"""Derive from the options which roles to start and which addresses to listen on.
+
+A role with `needs` is started only if the options enable at least one of those features.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.shared.config.options.node import Options
+from services.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
+from services.shared.process.role_plan import (
+    CLUSTER_LISTENER,
+    GATEWAY_LISTENER,
+    LEAF_LISTENER,
+    MONITORING_LISTENER,
+    NATS_LISTENER,
+    PROFILE_LISTENER,
+    ROUTER_ROLE,
+    WEBSOCKET_LISTENER,
+)
+from services.supervisor.node.roles import JETSTREAM, RESOLVER, ROLES, RoleSpec
+
+UP_HTTP_PORT: Final = 8222
+UP_DATA_DIR: Final = "data"
+
+
+class PlanError(Exception):
+    """The options are inconsistent. The message matches nats-server's `[FTL]` line."""
+
+
+class ListenerSpec(Struct, frozen=True, kw_only=True):
+    """An address to bind before the roles start. A `port` of -1 picks a free port.
+
+    `listen_options` shares the port if the node has several routers, and defers `listen` if routes must connect before
+    clients.
+    """
+
+    name: str
+    host: str
+    port: int
+    scheme: str
+    listen_options: ListenOptions = DEFAULT_LISTEN_OPTIONS
+
+    def format_error(self, reason: str) -> str:
+        """Return the `[FTL]` message for a failure to listen on this address."""
+        match self.name:
+            case "monitoring":
+                return f"Can't start monitoring: can't listen to the monitor port: {reason}"
+            case "profile":
+                return f"error starting profiler: {reason}"
+            case "websocket":
+                return f"Unable to listen for websocket connections: {reason}"
+            case "cluster":
+                return f"Error listening on router port: {max(self.port, 0)} - {reason}"
+            case "gateway":
+                return f"Error listening on gateway port: {max(self.port, 0)} - {reason}"
+            case "leafnodes":
+                return f"Error listening on leafnode port: {max(self.port, 0)} - {reason}"
+            case _:
+                host = f"[{self.host}]" if ":" in self.host else self.host
+                return f'Error listening on port: {host}:{max(self.port, 0)}, "{reason}"'
+
+
+class NodePlan(Struct, frozen=True, kw_only=True):
+    """The roles to start and the listeners to open, both in startup order."""
+
+    roles: tuple[RoleSpec, ...]
+    listeners: tuple[ListenerSpec, ...]
+
+
+def plan_node(options: Options, *, roles: tuple[RoleSpec, ...] = ROLES) -> NodePlan:
+    """Select from `roles` and plan the listeners according to the options. Raises PlanError."""
+    listeners = _plan_listeners(options)
+    names = {listener.name for listener in listeners}
+    names |= {JETSTREAM} if options.jetstream is not None else set()
+    names |= {RESOLVER} if options.operators.has_dynamic_resolver else set()
+    started = tuple(
+        instance
+        for role in roles
+        if not role.needs or not names.isdisjoint(role.needs)
+        for instance in _expand_instances(role, options)
+    )
+    if not started:
+        requirements = ", ".join(f"{role.name} (needs {_describe_requirement(role)})" for role in roles)
+        raise PlanError(f"Nothing to run: {requirements}")
+    served = {name for role in started for name in role.listeners}
+    return NodePlan(roles=started, listeners=tuple(listener for listener in listeners if listener.name in served))
+
+
+def _describe_requirement(role: RoleSpec) -> str:
+    return {JETSTREAM: "JetStream", RESOLVER: "a directory or URL resolver"}.get(
+        role.needs[0], f"a {role.needs[0]} port"
+    )
+
+
+def _expand_instances(role: RoleSpec, options: Options) -> tuple[RoleSpec, ...]:
+    """Return one spec per process: `fleet.routers` for the router, otherwise one.
+
+    Additional routers serve only clients.
+    """
+    if role.number == 0:
+        return (role,)
+    # Leafnodes may connect to the WebSocket port, and only the first router accepts them.
+    accepts_leafnodes = options.leafnodes is not None and options.leafnodes.port != 0
+    shared = (NATS_LISTENER,) if accepts_leafnodes else (NATS_LISTENER, WEBSOCKET_LISTENER)
+    additional = (
+        replace(role, name=f"{role.name}-{number}", comm=f"{role.comm}-{number}", listeners=shared, number=number)
+        for number in range(2, options.fleet.routers + 1)
+    )
+    return (role, *additional)
+
+
+def options_for_up(options: Options) -> Options:
+    """Apply the defaults of `natsfleet up`: monitoring on port 8222, data in ./data, and JetStream enabled.
+
+    JetStream stays off if it is explicitly disabled, or if the node joins other servers, whose JetStream it would
+    affect.
+    """
+    monitored = options.http_port != 0 or options.https_port != 0
+    fleet = options.fleet if options.fleet.data_dir else replace(options.fleet, data_dir=UP_DATA_DIR)
+    is_standalone = options.cluster is None and options.gateway is None and options.leafnodes is None
+    if options.jetstream is None and is_standalone and not options.jetstream_disabled:
+        from services.shared.config.options.jetstream import JetStreamOptions
+
+        options = replace(options, jetstream=JetStreamOptions(), store_dir=options.store_dir or fleet.data_dir)
+    return replace(options, http_port=options.http_port if monitored else UP_HTTP_PORT, fleet=fleet)
+
+
+def options_for_role(options: Options, *, role: str) -> Options:
+    """Adapt the options for a separately started role.
+
+    Roles other than the router append their name to the pid and log file paths.
+    """
+    if role == ROUTER_ROLE:
+        return options
+    log = replace(options.log, log_file=options.log.log_file and f"{options.log.log_file}.{role}")
+    return replace(options, pid_file=options.pid_file and f"{options.pid_file}.{role}", log=log)
+
+
+def client_listen_options(options: Options) -> ListenOptions:
+    """Return the socket options for client listeners.
+
+    As in nats-server, configured routes are dialed before clients are accepted.
+    """
+    cluster = options.cluster
+    defer_listen = cluster is not None and cluster.port != 0 and bool(cluster.routes)
+    return ListenOptions(reuse_port=options.fleet.routers > 1, deferred=defer_listen)
+
+
+def _plan_listeners(options: Options) -> list[ListenerSpec]:
+    listeners = []
+    if options.http_port != 0 and options.https_port != 0:
+        ports = f"HTTP ({options.http_port}) and HTTPs ({options.https_port})"
+        raise PlanError(f"Can't start monitoring: can't specify both {ports} ports")
+    if options.https_port != 0 and options.tls is None:
+        raise PlanError("Can't start monitoring: TLS cert and key required for HTTPS")
+    if options.http_port != 0 or options.https_port != 0:
+        listeners.append(
+            ListenerSpec(
+                name=MONITORING_LISTENER,
+                host=options.http_host or options.host,
+                port=options.http_port or options.https_port,
+                scheme="http" if options.http_port != 0 else "https",
+            )
+        )
+    if options.profiling_port != 0:
+        listeners.append(
+            ListenerSpec(name=PROFILE_LISTENER, host=options.host, port=options.profiling_port, scheme="http")
+        )
+    listen_options = client_listen_options(options)
+    websocket = options.websocket
+    if websocket is not None and websocket.port != 0:
+        scheme = "ws" if websocket.tls is None else "wss"
+        listeners.append(
+            ListenerSpec(
+                name=WEBSOCKET_LISTENER,
+                host=websocket.host,
+                port=websocket.port,
+                scheme=scheme,
+                listen_options=listen_options,
+            )
+        )
+    cluster = options.cluster
+    if cluster is not None and cluster.port != 0:
+        listeners.append(ListenerSpec(name=CLUSTER_LISTENER, host=cluster.host, port=cluster.port, scheme="nats"))
+    gateway = options.gateway
+    if gateway is not None and gateway.port != 0:
+        listeners.append(ListenerSpec(name=GATEWAY_LISTENER, host=gateway.host, port=gateway.port, scheme="nats"))
+    leafnodes = options.leafnodes
+    if leafnodes is not None and leafnodes.port != 0:
+        listeners.append(ListenerSpec(name=LEAF_LISTENER, host=leafnodes.host, port=leafnodes.port, scheme="nats"))
+    scheme = "nats" if options.tls is None else "tls"
+    nats = ListenerSpec(
+        name=NATS_LISTENER, host=options.host, port=options.port, scheme=scheme, listen_options=listen_options
+    )
+    listeners.append(nats)
+    return listeners

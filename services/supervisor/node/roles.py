@@ -1,0 +1,77 @@
+"""The role table: each role's module, process name and listeners.
+
+This module is imported first at startup, so it has almost no imports. The listener names must match the constants
+defined alongside `RolePlan`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec import Struct
+
+ACCEPTS_LINKS: Final = "to"
+OPENS_LINKS: Final = "from"
+JETSTREAM: Final = "jetstream"
+RESOLVER: Final = "resolver"
+"""Values for `RoleSpec.needs` other than listener names: JetStream is enabled, or an account resolver is configured."""
+
+
+class RoleSpec(Struct, frozen=True, kw_only=True):
+    """The definition of one role.
+
+    `module` must provide `run(plan) -> int`. The node is ready when all `essential` roles are ready, and lame duck mode
+    ends when they have all finished. `link` selects the role's end of the socket pair used to pass role links:
+    `OPENS_LINKS` or `ACCEPTS_LINKS`. On shutdown, roles with a lower `stop_stage` exit before the next stage is
+    stopped. `number` numbers the routers from 1 and is 0 for other roles.
+    """
+
+    name: str
+    module: str
+    comm: str
+    listeners: tuple[str, ...] = ()
+    needs: tuple[str, ...] = ()
+    link: str = ""
+    essential: bool = False
+    stop_stage: int = 0
+    stop_grace_ns: int = 5_000_000_000
+    number: int = 0
+
+
+ROLES: Final = (
+    RoleSpec(
+        name="router",
+        module="services.router.app",
+        comm="nf-router",
+        listeners=("nats", "websocket", "cluster", "gateway", "leafnodes"),
+        link=ACCEPTS_LINKS,
+        essential=True,
+        stop_stage=1,
+        number=1,
+    ),
+    RoleSpec(
+        name="jetstream_node",
+        module="services.jetstream_node.app",
+        comm="nf-jetstream",
+        needs=(JETSTREAM,),
+        essential=True,
+        link=OPENS_LINKS,
+    ),
+    RoleSpec(
+        name="resolver",
+        module="services.resolver.app",
+        comm="nf-resolver",
+        needs=(RESOLVER,),
+        link=OPENS_LINKS,
+        essential=True,
+    ),
+    RoleSpec(
+        name="monitor",
+        module="services.monitor.app",
+        comm="nf-monitor",
+        listeners=("monitoring", "profile"),
+        needs=("monitoring", "profile"),
+        link=OPENS_LINKS,
+        stop_stage=1,
+    ),
+)

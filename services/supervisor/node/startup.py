@@ -1,0 +1,103 @@
+"""The startup steps that can fail: writing the pid file, planning the node and opening its listeners.
+
+The first failure aborts startup with the same message that nats-server logs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+from services.shared.config.options.node import Options
+from services.shared.files.git_commit import read_git_commit
+from services.shared.net.listeners import (
+    DEFAULT_LISTEN_OPTIONS,
+    ListenError,
+    ListenOptions,
+    join_host_port,
+    open_listener,
+)
+from services.shared.role_link.fd_passing import make_rendezvous
+from services.supervisor.node.plan import ListenerSpec, NodePlan, PlanError, plan_node
+from services.supervisor.node.roles import ACCEPTS_LINKS, RoleSpec
+from services.supervisor.node.state import Node, OpenListener, Rendezvous
+
+
+class StartError(Exception):
+    """The node cannot start. The message is logged as `[FTL]`."""
+
+
+def open_node(
+    options: Options,
+    *,
+    roles: tuple[RoleSpec, ...],
+    program: str,
+    argv: tuple[str, ...],
+    started_ns: int,
+    is_separate: bool,
+) -> Node:
+    """Write the pid file and open the node's listeners. Raises StartError."""
+    if options.pid_file:
+        try:
+            write_pid_file(options.pid_file)
+        except OSError as error:
+            reason = os.strerror(error.errno or 0)
+            text = f"Could not write pidfile: open {options.pid_file}: {reason[:1].lower()}{reason[1:]}"
+            raise StartError(text) from error
+    try:
+        plan = plan_node(options, roles=roles)
+    except PlanError as error:
+        raise StartError(str(error)) from error
+    listeners = {listener.name: _open_listener(listener) for listener in plan.listeners}
+    return Node(
+        plan=plan,
+        listeners=listeners,
+        extra_router_listeners={
+            role.name: _open_shared_listeners(role, plan, listeners) for role in plan.roles if role.number > 1
+        },
+        rendezvous={role.number: Rendezvous(*make_rendezvous()) for role in plan.roles if role.link == ACCEPTS_LINKS},
+        is_separate=is_separate,
+        program=program,
+        argv=argv,
+        pid=os.getpid(),
+        started_ns=started_ns,
+        commit=read_git_commit(),
+    )
+
+
+def _open_shared_listeners(
+    role: RoleSpec, plan: NodePlan, first: Mapping[str, OpenListener]
+) -> dict[str, OpenListener]:
+    """Open an additional router's sockets on the shared client ports. The kernel balances connections across them."""
+    shared = (spec for spec in plan.listeners if spec.name in role.listeners)
+    return {spec.name: _bind(spec, port=first[spec.name].port, listen_options=spec.listen_options) for spec in shared}
+
+
+def write_pid_file(path: str) -> None:
+    """Write this process's pid in decimal, with no trailing newline. Raises OSError."""
+    with open(path, "w", encoding="ascii") as file:
+        file.write(str(os.getpid()))
+
+
+def _open_listener(spec: ListenerSpec) -> OpenListener:
+    port = spec.port
+    if spec.listen_options != DEFAULT_LISTEN_OPTIONS:
+        # A socket that shares its port or defers `listen` would not detect a conflict with another program, so check
+        # first that the port is free.
+        probe = _bind(spec, port=port, listen_options=DEFAULT_LISTEN_OPTIONS)
+        os.close(probe.fd)
+        port = probe.port
+    return _bind(spec, port=port, listen_options=spec.listen_options)
+
+
+def _bind(spec: ListenerSpec, *, port: int, listen_options: ListenOptions) -> OpenListener:
+    try:
+        opened = open_listener(name=spec.name, host=spec.host, port=port, options=listen_options)
+    except ListenError as error:
+        raise StartError(spec.format_error(str(error))) from error
+    return OpenListener(
+        fd=opened.fd,
+        port=opened.port,
+        address=join_host_port(spec.host or "0.0.0.0", opened.port),
+        bound_host=opened.bound_host,
+    )

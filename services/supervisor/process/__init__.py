@@ -1,0 +1,1 @@
+"""Starting and tracking role processes."""

@@ -1,0 +1,1 @@
+"""Configuration reload across roles."""

@@ -1,0 +1,38 @@
+"""The outcome of a configuration reload: new options with the lines to log, or an error.
+
+A reload is all or nothing. `services.shared.config` decides which options may change at run time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from services.shared.config.options.node import Options
+from services.shared.telemetry.log import Level
+
+if TYPE_CHECKING:
+    from services.shared.config.reload.account_changes import AccountChanges
+
+
+class ReloadError(Exception):
+    """The new configuration was rejected. The message is logged after `Failed to reload server configuration:`."""
+
+
+class ReloadResult(Struct, frozen=True, kw_only=True):
+    """The new options and the lines to log at `level`.
+
+    The last line reports completion; the others describe the changes.
+    """
+
+    options: Options
+    lines: tuple[str, ...]
+    level: Level = "INF"
+    changes: AccountChanges | None = None
+    """Set if only accounts changed."""
+
+
+ReloadFunction = Callable[[Options], ReloadResult]
+"""Rereads the configuration and compares it with the current options. Raises ReloadError."""

@@ -1,0 +1,1 @@
+"""Files and notifications that report the node's status."""

@@ -1,0 +1,127 @@
+"""The files that expose a node's state: readiness records, the pid file and the ports file.
+
+I/O errors here are logged as `[ERR]` and are not fatal. Only a failure to write the pid file at startup stops the node.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+from services.shared.config.options.node import Options
+from services.supervisor.log.writer import LogWriter
+from services.supervisor.node.startup import write_pid_file
+from services.supervisor.node.state import Node
+from services.supervisor.status.ports_file import build_listener_urls, encode_ports_file, ports_file_name
+from services.supervisor.status.readiness import SUPERVISOR, ReadinessRecord, RunDir
+
+
+class StatusFiles:
+    """Maintains a node's status files. `run_dir` is None if the directory could not be created."""
+
+    __slots__ = ("_log", "_node", "_ports_path", "_run_dir")
+
+    def __init__(self, node: Node, log: LogWriter, run_dir: RunDir | None) -> None:
+        self._node = node
+        self._log = log
+        self._run_dir = run_dir
+        self._ports_path = ""
+
+    def start(self, *, since: str) -> None:
+        """Write the supervisor's record, which lists the expected roles. `since` is an RFC 3339 timestamp."""
+        ports = {name: listener.port for name, listener in self._node.listeners.items()}
+        roles = tuple(role.name for role in self._node.plan.roles)
+        # Separately started roles may share the directory.
+        name = f"{SUPERVISOR}-{roles[0]}" if self._node.is_separate and not self._node.rendezvous else SUPERVISOR
+        self._write_record(name, pid=self._node.pid, ports=ports, since=since, roles=roles)
+
+    def mark_ready(self, role: str, *, pid: int, ports: Mapping[str, int], since: str) -> None:
+        """Write the role's readiness record."""
+        self._write_record(role, pid=pid, ports=ports, since=since)
+
+    def mark_down(self, role: str) -> None:
+        """Remove the role's readiness record."""
+        if self._run_dir is not None:
+            try:
+                self._run_dir.remove(role)
+            except OSError as error:
+                self._log.write("ERR", f"Error removing the readiness record of role {role}: {error}")
+
+    def apply_reload(self, options: Options) -> None:
+        """Write the pid and ports files to the locations in the reloaded options."""
+        if options.pid_file:
+            try:
+                write_pid_file(options.pid_file)
+            except OSError as error:
+                self._log.write("ERR", f"Could not write pidfile: {_format_os_error('open', error)}")
+        self.write_ports_file(options.ports_file_dir)
+
+    def write_ports_file(self, directory: str) -> None:
+        """Write the ports file if `directory` is set, and remove the old one if the directory changed."""
+        path = (
+            os.path.join(directory, ports_file_name(program=self._node.program, pid=self._node.pid))
+            if directory
+            else ""
+        )
+        if self._ports_path and self._ports_path != path:
+            self._remove_ports_file()
+        self._ports_path = path
+        if not path:
+            return
+        text = encode_ports_file(self._ports_entries())
+        try:
+            with open(path, "w", encoding="ascii") as file:
+                file.write(text)
+        except OSError as error:
+            self._log.write("ERR", f"Error writing ports file ({path}): {_format_os_error('open', error)}")
+
+    def close(self) -> None:
+        """Remove all status files except the pid file, which nats-server also leaves behind."""
+        self._remove_ports_file()
+        if self._run_dir is not None:
+            try:
+                self._run_dir.close()
+            except OSError as error:
+                self._log.write("ERR", f"Error removing readiness records: {error}")
+
+    def _remove_ports_file(self) -> None:
+        if not self._ports_path:
+            return
+        try:
+            os.unlink(self._ports_path)
+        except OSError as error:
+            self._log.write(
+                "ERR", f"Error cleaning up ports file {self._ports_path}: {_format_os_error('remove', error)}"
+            )
+        self._ports_path = ""
+
+    def _ports_entries(self) -> dict[str, list[str]]:
+        from services.shared.net.interfaces import local_hosts  # lazy: only needed for a ports file
+
+        local = local_hosts()
+        entries = {}
+        specs = [listener for listener in self._node.plan.listeners if listener.name in _PORTS_ORDER]
+        for spec in sorted(specs, key=lambda listener: _PORTS_ORDER.index(listener.name)):
+            listener = self._node.listeners[spec.name]
+            entries[spec.name] = build_listener_urls(
+                scheme=spec.scheme, bound_host=listener.bound_host, port=listener.port, local_hosts=local
+            )
+        return entries
+
+    def _write_record(
+        self, role: str, *, pid: int, ports: Mapping[str, int], since: str, roles: tuple[str, ...] = ()
+    ) -> None:
+        if self._run_dir is None:
+            return
+        try:
+            self._run_dir.write(ReadinessRecord(role=role, pid=pid, ports=ports, since=since, roles=roles))
+        except OSError as error:
+            self._log.write("ERR", f"Error writing the readiness record of role {role}: {error}")
+
+
+_PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket")
+
+
+def _format_os_error(operation: str, error: OSError) -> str:
+    text = os.strerror(error.errno or 0)
+    return f"{operation} {error.filename}: {text[:1].lower()}{text[1:]}"

@@ -1,0 +1,208 @@
+"""Readiness records: one JSON file per role, present only while that role is ready.
+
+`natsfleet status`, tests and Compose health checks read these files instead of the log. They are stored in
+`<data_dir>/run`, or in a per-process temporary directory that is removed on exit, or at the next startup after a crash.
+A record is written atomically by rename, and removed before its role restarts.
+
+A node holds a lock on its temporary directory. Nodes in different PID namespaces may share one temporary directory, so
+a pid proves neither that a node is dead nor that a name is unused.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from msgspec import Struct
+
+SUPERVISOR: Final = "supervisor"
+_TEMPORARY_PREFIX: Final = "natsfleet-"
+_RECORD_BYTES_MAX: Final = 65_536
+
+
+class ReadinessRecord(Struct, frozen=True, kw_only=True):
+    """The record of a ready role.
+
+    `since` is RFC 3339 in UTC. Only the supervisor's record sets `roles`, to the expected roles.
+    """
+
+    role: str
+    pid: int
+    ports: Mapping[str, int]
+    since: str
+    roles: tuple[str, ...] = ()
+
+
+def create_temp_run_dir(temp_dir: str, *, pid: int) -> tuple[str, int]:
+    """Create and lock the run directory of a node that has no data directory.
+
+    Return its path and the lock descriptor.
+
+    The directory is named after the pid, with a numeric suffix if a node in another PID namespace holds that name.
+    """
+    for number in itertools.count():
+        path = os.path.join(temp_dir, f"{_TEMPORARY_PREFIX}{pid}{f'-{number}' if number else ''}")
+        os.makedirs(path, mode=0o700, exist_ok=True)
+        if os.stat(path).st_uid != os.getuid():
+            raise PermissionError(f"{path} is owned by another user")
+        lock = _try_lock(path)
+        if lock is not None:
+            return path, lock
+    raise AssertionError("unreachable")
+
+
+def is_run_dir(name: str) -> bool:
+    """Return whether `name` has the form of a temporary run directory."""
+    numbers = name.removeprefix(_TEMPORARY_PREFIX)
+    parts = numbers.split("-")
+    return numbers != name and len(parts) <= 2 and all(part.isascii() and part.isdigit() for part in parts)
+
+
+def is_locked(path: str) -> bool:
+    """Return whether a running node holds the lock on this temporary run directory."""
+    try:
+        lock = _try_lock(path)
+    except OSError:
+        return False
+    if lock is None:
+        return True
+    os.close(lock)
+    return False
+
+
+def _try_lock(path: str) -> int | None:
+    """Lock a directory and return the descriptor, or None if it is already locked or was just removed.
+
+    Raises OSError.
+    """
+    import fcntl  # lazy: only needed without a data directory
+
+    lock = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if os.path.samestat(os.stat(path), os.fstat(lock)):
+            return lock
+    except (BlockingIOError, FileNotFoundError):
+        pass
+    os.close(lock)
+    return None
+
+
+class RunDir:
+    """The directory of a node's readiness records. `lock` is set if it is temporary. I/O failures raise OSError."""
+
+    __slots__ = ("_lock", "_written", "path")
+
+    def __init__(self, path: str, lock: int | None = None) -> None:
+        self.path = path
+        self._lock = lock
+        self._written: set[str] = set()
+        os.makedirs(path, mode=0o755, exist_ok=True)
+        for stale in read_records(path).values():
+            if not is_alive(stale.pid):
+                self.remove(stale.role)
+
+    def write(self, record: ReadinessRecord) -> None:
+        """Write a record atomically."""
+        fields: dict[str, object] = {
+            "role": record.role,
+            "pid": record.pid,
+            "ports": dict(record.ports),
+            "since": record.since,
+        }
+        if record.roles:
+            fields["roles"] = list(record.roles)
+        path = self._path(record.role)
+        with open(f"{path}.new", "w", encoding="utf-8") as file:
+            file.write(json.dumps(fields) + "\n")
+        os.replace(f"{path}.new", path)
+        self._written.add(record.role)
+
+    def remove(self, role: str) -> None:
+        """Remove a role's record if it exists."""
+        try:
+            os.unlink(self._path(role))
+        except FileNotFoundError:
+            return
+
+    def close(self) -> None:
+        """Remove the records that this node wrote, and the directory if it is temporary."""
+        for role in self._written:
+            self.remove(role)
+        if self._lock is not None:
+            with suppress(OSError):
+                os.rmdir(self.path)
+            os.close(self._lock)
+            self._lock = None
+
+    def _path(self, role: str) -> str:
+        return os.path.join(self.path, f"{role}.json")
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether a process with this pid exists."""
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        return True
+    return True
+
+
+def remove_stale_run_dirs(temp_dir: str) -> None:
+    """Remove the current user's temporary run directories whose nodes are no longer running."""
+    for name in os.listdir(temp_dir):
+        if not is_run_dir(name):
+            continue
+        path = os.path.join(temp_dir, name)
+        with suppress(OSError):
+            if os.lstat(path).st_uid == os.getuid():
+                _remove_if_unlocked(path)
+
+
+def _remove_if_unlocked(path: str) -> None:
+    lock = _try_lock(path)
+    if lock is None:
+        return
+    try:
+        for entry in os.listdir(path):
+            os.unlink(os.path.join(path, entry))
+        os.rmdir(path)
+    finally:
+        os.close(lock)
+
+
+def read_records(path: str) -> dict[str, ReadinessRecord]:
+    """Return the records in a directory, by role. Invalid files and files being replaced are skipped."""
+    records = {}
+    try:
+        names = os.listdir(path)
+    except OSError:
+        return {}
+    for name in names:
+        if not name.endswith(".json"):
+            continue
+        record = _read_record(os.path.join(path, name))
+        if record is not None:
+            records[record.role] = record
+    return records
+
+
+def _read_record(path: str) -> ReadinessRecord | None:
+    try:
+        with open(path, encoding="utf-8") as file:
+            fields = json.loads(file.read(_RECORD_BYTES_MAX))
+        return ReadinessRecord(
+            role=str(fields["role"]),
+            pid=int(fields["pid"]),
+            ports={str(name): int(port) for name, port in fields["ports"].items()},
+            since=str(fields["since"]),
+            roles=tuple(str(role) for role in fields.get("roles", ())),
+        )
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):
+        return None

@@ -1,0 +1,142 @@
+"""Full resolvers synchronize accounts across a mixed natsfleet and nats-server cluster."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from tests.kit.clusters import PAIRS, cluster_config, clustered_pair, pair_name
+from tests.kit.eventually import eventually
+from tests.kit.jetstream import JetStreamClient
+from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, user_jwt
+from tests.kit.raw_client import Message, RawClient, raw_client
+from tests.kit.servers import Server, ServerKind, running_server
+
+Kinds = tuple[ServerKind, ServerKind]
+pairs = pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
+OPERATOR, SYSTEM, USER = Issuer("operator"), Issuer("account"), Issuer("user")
+CONFIG = full_resolver_config(OPERATOR, SYSTEM, more='interval: "1s"')
+UPDATE = "$SYS.REQ.CLAIMS.UPDATE"
+
+
+async def connect_as(client: RawClient, account: Issuer) -> RawClient:
+    """Authenticate `client` as a user of `account`."""
+    jwt, nonce = user_jwt(USER, account), client.info["nonce"]
+    return await client.connect(jwt=jwt, sig=USER.sign(nonce), headers=True, no_responders=True)
+
+
+async def can_connect(server: Server, account: Issuer) -> bool:
+    async with raw_client(server) as client:
+        try:
+            await connect_as(client, account)
+        except AssertionError:
+            return False
+        return True
+
+
+async def request_all(
+    system: JetStreamClient, subject: str, body: bytes = b"", *, within_s: float = 10.0
+) -> list[Message]:
+    """Return the replies of both servers. One may be missing until the route is up."""
+    reply, messages = await system.send(subject, body), []
+    with trio.move_on_after(within_s):
+        while len(messages) < 2:
+            message = await system.client.expect_message()
+            messages += [message] if message.subject == reply else []
+    return messages
+
+
+async def request_all_json(
+    system: JetStreamClient, subject: str, body: bytes = b"", *, within_s: float = 10.0
+) -> list[dict[str, Any]]:
+    """Like `request_all`, but decode the replies and skip empty ones."""
+    return [
+        message.json() for message in await request_all(system, subject, body, within_s=within_s) if message.payload
+    ]
+
+
+@pairs
+async def test_pushed_jwt_reaches_all_servers(kinds: Kinds) -> None:
+    account = Issuer("account")
+    async with clustered_pair(kinds, config=CONFIG) as servers, raw_client(servers[0]) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+
+        async def both_respond() -> bool:
+            return len(await request_all_json(system, "$SYS.REQ.CLAIMS.LIST", within_s=0.5)) == 2
+
+        await eventually(both_respond, what="responses from both servers")
+        responses = await request_all_json(system, UPDATE, account_jwt(account, OPERATOR).encode())
+        assert len({response["server"]["id"] for response in responses}) == 2
+        assert [response["data"]["message"] for response in responses] == ["jwt updated"] * 2
+        for server in servers:
+            assert await can_connect(server, account)
+
+
+@pairs
+async def test_new_server_syncs_accounts(kinds: Kinds) -> None:
+    account = Issuer("account")
+    async with AsyncExitStack() as stack:
+        seed = await stack.enter_async_context(running_server(kinds[0], config=cluster_config() + CONFIG))
+        client = await stack.enter_async_context(raw_client(seed))
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        assert "data" in (await system.request(UPDATE, account_jwt(account, OPERATOR).encode())).json()
+        config = cluster_config(routes=(seed.port("cluster"),)) + CONFIG
+        joiner = await stack.enter_async_context(running_server(kinds[1], config=config))
+        await eventually(lambda: can_connect(joiner, account), what="the account at the server that joined")
+
+
+@pairs
+async def test_unknown_account_is_fetched_during_connect(kinds: Kinds) -> None:
+    account = Issuer("account")
+    config = CONFIG.replace('interval: "1s"', 'interval: "1h"')
+    async with clustered_pair(kinds, config=config) as (owner, other), raw_client(owner) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        (owner.folder / "jwt" / f"{account.public}.jwt").write_text(account_jwt(account, OPERATOR))
+        owner.signal(signal.SIGHUP)
+
+        async def is_known() -> bool:
+            responses = await request_all(system, f"$SYS.REQ.ACCOUNT.{account.public}.CLAIMS.LOOKUP", within_s=1)
+            return sorted(bool(response.payload) for response in responses) == [False, True]
+
+        await eventually(is_known, what="the account at the server that has its file")
+        assert await can_connect(other, account)
+
+
+async def test_accounts_survive_resolver_restart() -> None:
+    account, other = Issuer("account"), Issuer("account")
+    async with running_server(ServerKind.NATSFLEET, config=CONFIG) as server, raw_client(server) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        assert "data" in (await system.request(UPDATE, account_jwt(account, OPERATOR).encode())).json()
+        (resolver,) = (pid for pid in server.descendants() if Path(f"/proc/{pid}/comm").read_text() == "nf-resolver\n")
+        os.kill(resolver, signal.SIGKILL)
+
+        async def is_responding() -> bool:
+            """Requests sent while the resolver is down are lost."""
+            return bool(await request_all_json(system, "$SYS.REQ.CLAIMS.LIST", within_s=0.5))
+
+        await eventually(is_responding, what="the resolver")
+        await system.request(UPDATE, account_jwt(other, OPERATOR).encode())
+        assert await can_connect(server, account) and await can_connect(server, other)
+
+
+async def test_untrusted_jwt_does_not_replace_account(tmp_path: Path) -> None:
+    """This also holds after a restart, when the directory is read again."""
+    account, untrusted = Issuer("account"), Issuer("operator")
+    config = CONFIG.replace("$FOLDER", str(tmp_path))
+    async with running_server(ServerKind.NATSFLEET, config=config) as server, raw_client(server) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+        assert "data" in (await system.request(UPDATE, account_jwt(account, OPERATOR).encode())).json()
+        for target in (account, SYSTEM):
+            response = (await system.request(UPDATE, account_jwt(target, untrusted).encode())).json()
+            assert response["error"]["description"] == "jwt update resulted in error - issuer is not trusted"
+    # nats-server stores untrusted JWTs, so a directory inherited from it may contain some.
+    for target in (account, SYSTEM):
+        (tmp_path / "jwt" / f"{target.public}.jwt").write_text(account_jwt(target, untrusted))
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        assert await can_connect(server, SYSTEM)

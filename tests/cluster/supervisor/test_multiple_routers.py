@@ -1,0 +1,155 @@
+"""A node with several routers appears as one server to clients, peers and monitoring."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from itertools import permutations
+
+import pytest
+import trio
+
+from services.router.startup import CIDS_PER_ROUTER
+from tests.kit.clusters import cluster_config, connected_client, wait_for_delivery
+from tests.kit.eventually import eventually
+from tests.kit.monitoring import get
+from tests.kit.raw_client import RawClient
+from tests.kit.servers import Server, ServerError, ServerKind, running_server, start_server
+
+ROUTERS = 3
+MULTI_ROUTER_CONFIG = f"server_name: big\nfleet {{ routers: {ROUTERS} }}\n"
+TIMEOUT_S = 15.0
+
+
+@asynccontextmanager
+async def connect_to_each_router(server: Server, *, routers: int = ROUTERS) -> AsyncIterator[dict[int, RawClient]]:
+    """Yield one client per router, keyed by router number.
+
+    The kernel picks the router, so this may open extra connections.
+    """
+    async with AsyncExitStack() as stack:
+        clients: dict[int, RawClient] = {}
+        with trio.fail_after(TIMEOUT_S):
+            while len(clients) < routers:
+                client = await stack.enter_async_context(connected_client(server))
+                clients.setdefault(client.info["client_id"] // CIDS_PER_ROUTER + 1, client)
+        yield clients
+
+
+async def test_publish_across_routers() -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG) as server,
+        connect_to_each_router(server) as clients,
+    ):
+        assert set(clients) == {1, 2, 3}
+        for publisher, subscriber in permutations(clients.values(), 2):
+            await wait_for_delivery(publisher, subscriber, "news")
+
+
+async def test_clients_see_one_server() -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG) as server,
+        connect_to_each_router(server) as clients,
+    ):
+        await wait_for_delivery(clients[1], clients[3], "joined")
+        for client in clients.values():
+            assert not {"cluster", "connect_urls"} & set(client.info)
+            assert client.info["port"] == server.client_port
+            assert (client.info["server_name"], client.info["server_id"]) == ("big", clients[1].info["server_id"])
+
+
+async def test_monitoring_covers_all_routers() -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG, monitoring=True) as server,
+        connect_to_each_router(server) as clients,
+    ):
+        for number in (2, 3):
+            await wait_for_delivery(clients[1], clients[number], "joined")
+        listed = {row["cid"] for row in (await get(server, "/connz")).json()["connections"]}
+        assert listed >= {client.info["client_id"] for client in clients.values()}
+
+        async def are_counted():
+            return (await get(server, "/varz")).json()["connections"] == len(listed)
+
+        await eventually(are_counted)
+
+
+async def test_killed_router_drops_only_its_clients() -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG) as server,
+        connect_to_each_router(server) as clients,
+    ):
+        first, second, third = (clients[number] for number in (1, 2, 3))
+        await wait_for_delivery(first, third, "before")
+        os.kill(server.role_pid("nf-router-2"), signal.SIGKILL)
+        await second.expect_closed()
+        await wait_for_delivery(first, third, "meanwhile")
+        async with connect_to_each_router(server) as again:
+            await wait_for_delivery(again[2], third, "after")
+            await wait_for_delivery(first, again[2], "after")
+
+
+async def test_all_routers_join_cluster() -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG + cluster_config()) as server,
+        running_server(ServerKind.NATSFLEET, config=cluster_config(routes=(server.port("cluster"),))) as other,
+        connected_client(other) as outside,
+        connect_to_each_router(server) as clients,
+    ):
+        for client in clients.values():
+            assert client.info["cluster"] == "C"
+            await wait_for_delivery(client, outside, "inward")
+            await wait_for_delivery(outside, client, "outward")
+
+
+async def test_nats_server_sees_one_peer() -> None:
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG + cluster_config()) as server,
+        running_server(
+            ServerKind.NATS_SERVER, config=cluster_config(routes=(server.port("cluster"),)), monitoring=True
+        ) as other,
+        connected_client(other) as outside,
+        connect_to_each_router(server) as clients,
+    ):
+        for client in clients.values():
+            await wait_for_delivery(client, outside, "inward")
+            await wait_for_delivery(outside, client, "outward")
+        assert {route["remote_name"] for route in (await get(other, "/routez")).json()["routes"]} == {"big"}
+
+
+async def test_routers_connect_with_cluster_auth() -> None:
+    auth_config = cluster_config(more='authorization { user: "a b", password: "p@ss/word" }')
+    async with (
+        running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG + auth_config) as server,
+        connect_to_each_router(server) as clients,
+    ):
+        await wait_for_delivery(clients[1], clients[3], "news")
+
+
+async def test_port_conflict_is_detected_despite_reuseport() -> None:
+    async with running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG) as server:
+        address = f"127.0.0.1:{server.client_port}"
+        with pytest.raises(ServerError, match="address already in use"):
+            await trio.to_thread.run_sync(
+                lambda: start_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG, listen=address)
+            )
+
+
+async def test_reload_reaches_all_routers() -> None:
+    async with running_server(ServerKind.NATSFLEET, config=MULTI_ROUTER_CONFIG) as server:
+        server.write_config(MULTI_ROUTER_CONFIG + "max_payload: 100\n")
+        server.signal(signal.SIGHUP)
+        with trio.fail_after(TIMEOUT_S):
+            limits: set[int] = set()
+            while limits != {100}:
+                async with connect_to_each_router(server) as clients:
+                    limits = {client.info["max_payload"] for client in clients.values()}
+
+
+async def test_lame_duck_stops_all_routers() -> None:
+    quick = MULTI_ROUTER_CONFIG + 'lame_duck_duration: "30s"\nlame_duck_grace_period: "0s"\n'
+    async with running_server(ServerKind.NATSFLEET, config=quick) as server:
+        server.signal(signal.SIGUSR2)
+        await trio.to_thread.run_sync(server.wait_exit)

@@ -1,0 +1,45 @@
+"""Check the numbering, header and sections of the architecture decision records."""
+
+from __future__ import annotations
+
+import datetime
+import re
+from typing import Final
+
+import pytest
+
+from tests.tidy.repository import files, paths, text
+
+RECORDS: Final = paths("docs/adr", suffix=".md")
+HEADER: Final = re.compile(
+    r"# (?P<number>\d{4}|NNNN): \S.*\n\nStatus: (?P<status>.+)\nDate: (?P<date>\d{4}-\d\d-\d\d)\n\n", re.ASCII
+)
+STATUS: Final = re.compile(r"accepted|proposed|rejected|superseded by \d{4}", re.ASCII)
+SECTIONS: Final = ["Context", "Decision", "Consequences", "Way back"]
+
+
+@pytest.mark.parametrize("path", RECORDS)
+def test_adr_has_valid_header_and_sections(path: str) -> None:
+    header = HEADER.match(text(path))
+    assert header is not None, f"{path}: expected '# NNNN: title', 'Status:' and 'Date:', found {text(path)[:80]!r}"
+    number = path.rpartition("/")[2][:4]
+    assert header["number"] == ("NNNN" if number == "0000" else number)
+    assert STATUS.fullmatch(header["status"]), f"{path}: invalid status: {header['status']}"
+    assert datetime.date.fromisoformat(header["date"])
+    assert re.findall(r"^## (.+)$", text(path), re.MULTILINE) == SECTIONS
+
+
+def test_adr_numbers_are_consecutive() -> None:
+    numbers = [int(path.rpartition("/")[2][:4]) for path in RECORDS]
+    assert numbers == list(range(len(RECORDS)))
+
+
+def test_cited_adrs_exist() -> None:
+    known = {path.rpartition("/")[2][:4] for path in RECORDS}
+    cited = {
+        number
+        for path in files()
+        if path.endswith((".py", ".rs", ".md", ".conf", ".toml"))
+        for number in re.findall(r"\bADR-(\d{4})\b", text(path))
+    }
+    assert cited <= known, f"unknown ADRs: {sorted(cited - known)}"

@@ -1,0 +1,97 @@
+"""Consumer configuration validation. `spec/jetstream` compares the error texts with nats-server."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
+from services.jetstream_node.consumers.sourcing import adapt_config
+from services.jetstream_node.consumers.validation import check_workqueue_overlap, normalize_config, validate_update
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.streams.config import build_stream_config
+from services.shared.config.options.jetstream import JetStreamLimits
+
+SECOND_NS = 1_000_000_000
+
+
+def make_config(*, stream: dict[str, Any] | None = None, **overrides: Any) -> dict[str, Any]:
+    parent = build_stream_config({"name": "S", "subjects": ["s.>"], **(stream or {})})
+    return normalize_config(build_consumer_config(overrides), stream=parent, limits=JetStreamLimits())
+
+
+def test_defaults_are_applied() -> None:
+    assert render_consumer_config(make_config(durable_name="D", name="D", ack_policy="explicit")) == {
+        "durable_name": "D",
+        "name": "D",
+        "deliver_policy": "all",
+        "ack_policy": "explicit",
+        "ack_wait": 30 * SECOND_NS,
+        "max_deliver": -1,
+        "replay_policy": "instant",
+        "max_waiting": 512,
+        "max_ack_pending": 1000,
+        "num_replicas": 0,
+        "metadata": {"_nats.req.level": "0"},
+    }
+
+
+def test_ephemeral_consumer_gets_inactive_threshold() -> None:
+    assert make_config(name="N")["inactive_threshold"] == 5 * SECOND_NS
+    assert make_config(name="N", inactive_threshold=9)["inactive_threshold"] == 9
+
+
+def test_ack_wait_is_first_backoff_value() -> None:
+    waits = [2 * SECOND_NS, 3 * SECOND_NS]
+    assert make_config(ack_policy="explicit", ack_wait=5, backoff=waits)["ack_wait"] == 2 * SECOND_NS
+
+
+def test_stream_limits_are_defaults_and_maximums() -> None:
+    stream = {"consumer_limits": {"max_ack_pending": 5, "inactive_threshold": 10 * SECOND_NS}}
+    result = make_config(stream=stream, ack_policy="explicit", durable_name="D")
+    assert (result["max_ack_pending"], result["inactive_threshold"]) == (5, 10 * SECOND_NS)
+    with pytest.raises(ApiError, match="max ack pending exceeds system limit of 5"):
+        make_config(stream=stream, ack_policy="explicit", max_ack_pending=6)
+    with pytest.raises(ApiError, match="inactive threshold exceeds system limit of 10s"):
+        make_config(stream=stream, inactive_threshold=11 * SECOND_NS)
+
+
+def test_sourcing_consumer_depends_on_retention() -> None:
+    requested = build_consumer_config(
+        {"name": "C", "direct": True, "sourcing": True, "deliver_subject": "d", "max_deliver": 1}
+    )
+    assert adapt_config(requested, stream=build_stream_config({"retention": "limits"}), token="T")["name"] == "C-T"
+    queue = build_stream_config({"name": "S", "retention": "workqueue"})
+    result = normalize_config(adapt_config(requested, stream=queue, token="T"), stream=queue, limits=JetStreamLimits())
+    assert render_consumer_config(result) == {
+        "durable_name": "C",
+        "name": "C",
+        "deliver_policy": "all",
+        "ack_policy": "flow_control",
+        "max_deliver": -1,
+        "replay_policy": "instant",
+        "max_ack_pending": 1000,
+        "flow_control": True,
+        "deliver_subject": "d",
+        "idle_heartbeat": SECOND_NS,
+        "num_replicas": 0,
+        "sourcing": True,
+        "metadata": {"_nats.req.level": "4"},
+    }
+
+
+def test_workqueue_filters_must_not_overlap() -> None:
+    check_workqueue_overlap(make_config(filter_subject="s.a"), [make_config(filter_subject="s.b")])
+    with pytest.raises(ApiError, match="multiple non-filtered consumers"):
+        check_workqueue_overlap(make_config(), [make_config(filter_subject="s.b")])
+    with pytest.raises(ApiError, match="filtered consumer not unique"):
+        check_workqueue_overlap(make_config(filter_subject="s.*"), [make_config(filter_subject="s.b")])
+
+
+def test_deliver_subject_changes_only_when_unbound() -> None:
+    old, new = make_config(deliver_subject="a"), make_config(deliver_subject="b")
+    assert validate_update(old, new, bound=False)["deliver_subject"] == "b"
+    with pytest.raises(ApiError) as raised:
+        validate_update(old, new, bound=True)
+    assert raised.value.err_code == 10013

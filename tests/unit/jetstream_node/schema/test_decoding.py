@@ -1,0 +1,84 @@
+"""Request bodies are decoded as by Go's `encoding/json`."""
+
+from __future__ import annotations
+
+import pytest
+
+from services.jetstream_node.schema.decoding import STRINGS, Choice, ListOf, Struct, decode, decode_optional, is_empty
+from services.jetstream_node.schema.errors import ApiError
+
+INNER = Struct("Inner", {"tags": STRINGS})
+SCHEMA = Struct(
+    "Request",
+    {
+        "name": "string",
+        "on": "bool",
+        "count": "int",
+        "i": "int32",
+        "size": "uint64",
+        "wait": "time.Duration",
+        "at": "time.Time",
+        "texts": "map[string]string",
+        "inner": INNER,
+        "many": ListOf("[]*server.Inner", INNER),
+        "mode": Choice(("old", "new"), ignore_case=True),
+    },
+)
+
+
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("null", {}),
+        ('{"name":null}', {}),
+        ('{"NAME":"a","on":true,"count":-3}', {"name": "a", "on": True, "count": -3}),
+        ('{"inner":{"tags":["a"]},"many":[{"tags":[]},null]}', {"inner": {"tags": ["a"]}, "many": [{"tags": []}]}),
+        ('{"mode":"NEW","at":"2026-01-01T00:00:00Z"}', {"mode": "new", "at": "2026-01-01T00:00:00Z"}),
+        ('{"texts":{"a":"b"}}', {"texts": {"a": "b"}}),
+    ],
+)
+def test_known_fields_are_decoded(body: str, expected: dict[str, object]) -> None:
+    assert decode(body.encode(), SCHEMA, strict=True) == expected
+
+
+@pytest.mark.parametrize(
+    ("body", "text"),
+    [
+        ("", "unexpected EOF"),
+        ('{"name":"a', "unexpected EOF"),
+        ('{"name":"a"', "unexpected EOF"),
+        ('{"name":"a",}', "invalid character '}' looking for beginning of object key string at offset 13"),
+        ("[1]", "json: cannot unmarshal array into Go value of type server.Request"),
+        ('{"bogus":1}', 'json: unknown field "bogus"'),
+        ('{"name":1}', "json: cannot unmarshal number into Go struct field Request.name of type string"),
+        ('{"name":1.5}', "json: cannot unmarshal number into Go struct field Request.name of type string"),
+        ('{"on":"x"}', "json: cannot unmarshal string into Go struct field Request.on of type bool"),
+        ('{"count":true}', "json: cannot unmarshal bool into Go struct field Request.count of type int"),
+        ('{"size":-1}', "json: cannot unmarshal number -1 into Go struct field Request.size of type uint64"),
+        ('{"wait":1.5}', "json: cannot unmarshal number 1.5 into Go struct field Request.wait of type time.Duration"),
+        ('{"i":3000000000}', "json: cannot unmarshal number 3000000000 into Go struct field Request.i of type int32"),
+        ('{"inner":1}', "json: cannot unmarshal number into Go struct field Request.inner of type server.Inner"),
+        (
+            '{"inner":{"tags":"a"}}',
+            "json: cannot unmarshal string into Go struct field Request.inner.tags of type []string",
+        ),
+        ('{"mode":"zz"}', 'can not unmarshal "\\"zz\\""'),
+    ],
+)
+def test_errors_match_go_decoder(body: str, text: str) -> None:
+    with pytest.raises(ApiError) as raised:
+        decode(body.encode(), SCHEMA, strict=True)
+    assert (raised.value.err_code, raised.value.description) == (10025, f"invalid JSON: {text}")
+
+
+def test_unknown_fields_are_ignored_unless_strict() -> None:
+    assert decode(b'{"bogus":1,"name":"a"}', SCHEMA, strict=False) == {"name": "a"}
+
+
+def test_optional_body_may_be_non_json() -> None:
+    assert decode_optional(b"hello", SCHEMA, strict=True) == decode_optional(b"", SCHEMA, strict=True) == {}
+    assert decode_optional(b' {"name":"a"}', SCHEMA, strict=True) == {"name": "a"}
+
+
+def test_empty_object_counts_as_empty() -> None:
+    assert [is_empty(body) for body in (b"", b"{}", b" { } ", b'{"a":1}', b"x")] == [True, True, True, False, False]

@@ -1,0 +1,92 @@
+"""Consumer requests and configuration validation of mirrors and sources."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.sourcing.consumer_request import build_consumer_request, list_sources
+from services.jetstream_node.streams.config import build_stream_config
+from services.jetstream_node.streams.registry import Stream
+from services.jetstream_node.streams.validation import normalize_config, validate_update
+from services.shared.config.options.jetstream import JetStreamLimits
+
+
+def make_config(**overrides: Any) -> dict[str, Any]:
+    return normalize_config(build_stream_config({"name": "S", **overrides}), limits=JetStreamLimits())
+
+
+def make_request(last_seq: int = 0, *, supports_sourcing: bool = False, **overrides: Any) -> tuple[str, dict[str, Any]]:
+    """Return the request subject and consumer configuration for the first source."""
+    stream = Stream(StreamAssignment(account="A", group=1, config=make_config(**overrides), created=""))
+    source = list_sources(stream.config)[0]
+    built = build_consumer_request(
+        stream,
+        source,
+        last_seq=last_seq,
+        identity="",
+        account="A",
+        domain="",
+        token="T",
+        supports_sourcing=supports_sourcing,
+    )
+    return built.subject, built.body["config"]
+
+
+def test_mirror_resumes_after_last_sequence() -> None:
+    subject, consumer = make_request(mirror={"name": "O", "opt_start_seq": 5})
+    assert subject == "$JS.API.CONSUMER.CREATE.O.JS_MIRROR_T"
+    assert (consumer["deliver_policy"], consumer["opt_start_seq"]) == ("by_start_sequence", 5)
+    assert make_request(7, mirror={"name": "O", "opt_start_seq": 5})[1]["opt_start_seq"] == 8
+    assert make_request(mirror={"name": "O"})[1]["deliver_policy"] == "all"
+
+
+def test_source_filters_are_forwarded() -> None:
+    subject, consumer = make_request(sources=[{"name": "O", "filter_subject": "a.*"}])
+    assert (subject, consumer["filter_subject"]) == ("$JS.API.CONSUMER.CREATE.O.JS_SRC_T.a.*", "a.*")
+    transforms = [{"src": "a", "dest": "b"}, {"src": "c", "dest": "d"}]
+    assert make_request(sources=[{"name": "O", "subject_transforms": transforms}])[1]["filter_subjects"] == ["a", "c"]
+
+
+def test_consumer_name_is_stable() -> None:
+    built = [make_request(last_seq, supports_sourcing=True, mirror={"name": "O"}) for last_seq in (0, 7)]
+    assert (
+        built[0][0]
+        == built[1][0]
+        != make_request(supports_sourcing=True, mirror={"name": "O", "filter_subject": "a"})[0]
+    )
+    assert [consumer["sourcing"] for _, consumer in built] == [True, True]
+
+
+def test_external_origin_uses_prefixes() -> None:
+    external = {"api": "$JS.hub.API", "deliver": "from.hub"}
+    subject, consumer = make_request(mirror={"name": "O", "external": external})
+    assert (subject, consumer["deliver_subject"]) == ("$JS.hub.API.CONSUMER.CREATE.O.JS_MIRROR_T", "from.hub.M.T")
+
+
+@pytest.mark.parametrize(
+    ("overrides", "err_code"),
+    [
+        ({"mirror": {"name": "O"}, "subjects": ["a"]}, 10034),
+        ({"mirror": {"name": "O"}, "sources": [{"name": "P"}]}, 10031),
+        ({"mirror": {"name": "O"}, "first_seq": 3}, 10143),
+        ({"mirror": {"name": "a.b"}}, 10142),
+        ({"sources": [{"name": "O"}, {"name": "O"}]}, 10140),
+        ({"sources": [{"name": "O", "filter_subject": "a", "subject_transforms": [{"src": "b"}]}]}, 10144),
+        ({"sources": [{"name": "O", "subject_transforms": [{"src": "a.*"}, {"src": "a.b"}]}]}, 10147),
+    ],
+)
+def test_invalid_sources_are_rejected(overrides: dict[str, Any], err_code: int) -> None:
+    with pytest.raises(ApiError) as raised:
+        make_config(**overrides)
+    assert raised.value.err_code == err_code
+
+
+def test_mirror_can_be_promoted_but_not_changed() -> None:
+    mirror = make_config(mirror={"name": "O"})
+    assert validate_update(mirror, make_config(subjects=["a"]))["mirror"] is None
+    with pytest.raises(ApiError, match="mirror configuration can not be updated"):
+        validate_update(mirror, make_config(mirror={"name": "P"}))

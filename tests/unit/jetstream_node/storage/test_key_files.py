@@ -1,0 +1,70 @@
+"""Recovery from missing or corrupt key files."""
+
+from __future__ import annotations
+
+import random
+from pathlib import Path
+
+import pytest
+
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
+from services.jetstream_node.storage.key_files import FILES, read_keys
+from services.jetstream_node.storage.meta_store import FILE as LIST
+from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.files.atomic_write import CorruptFileError, write_checksummed
+
+
+def load_keys(
+    directory: Path, key: str = "mykey", *, clustered: bool = False, warnings: list[str] | None = None
+) -> FileKeys:
+    return read_keys(
+        str(directory),
+        JetStreamOptions(encryption_key=key),
+        clustered=clustered,
+        warn=(warnings if warnings is not None else []).append,
+        random_bytes=random.randbytes,
+    )
+
+
+def test_no_key_files_without_encryption(tmp_path: Path) -> None:
+    assert load_keys(tmp_path, key="").keys == ()
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize("exists", [True, False], ids=["corrupt", "missing"])
+def test_bad_copy_is_repaired(tmp_path: Path, name: str, exists: bool) -> None:
+    first, path = load_keys(tmp_path), tmp_path / name
+    original = path.read_bytes()
+    if exists:
+        path.write_bytes(original[:-1])
+    else:
+        path.unlink()
+    assert load_keys(tmp_path).keys == first.keys
+    assert path.read_bytes() == original
+
+
+def test_two_corrupt_copies_are_fatal(tmp_path: Path) -> None:
+    load_keys(tmp_path)
+    for name in FILES:
+        (tmp_path / name).write_bytes(b"damaged")
+    with pytest.raises(CorruptFileError, match=r"keys\.json and .*keys-again\.json"):
+        load_keys(tmp_path)
+
+
+def test_clustered_node_replaces_corrupt_keys(tmp_path: Path) -> None:
+    first, warnings = load_keys(tmp_path), list[str]()
+    write_checksummed(str(tmp_path / LIST), first.encrypt("{}"))
+    for name in FILES:
+        (tmp_path / name).write_bytes(b"damaged")
+    assert load_keys(tmp_path, clustered=True, warnings=warnings).keys != first.keys
+    assert "keys.json" in warnings[0] and (tmp_path / "quarantine" / "keys.json-1").exists()
+
+
+def test_missing_keys_are_not_regenerated(tmp_path: Path) -> None:
+    write_checksummed(str(tmp_path / LIST), load_keys(tmp_path).encrypt("{}"))
+    for name in FILES:
+        (tmp_path / name).unlink()
+    with pytest.raises(DecryptionError, match="a key that is missing"):
+        load_keys(tmp_path, clustered=True)
+    assert [path.name for path in tmp_path.iterdir()] == [LIST]

@@ -1,0 +1,42 @@
+"""The subscriptions of streams and consumers."""
+
+from __future__ import annotations
+
+from services.jetstream_node.consumers.config import build_consumer_config
+from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions, short_hash
+
+ACCOUNT = Account("$G", 3, is_system=False, limits=None)
+CONFIG = {"name": "S", "subjects": ["a", "b.>"], "allow_direct": True}
+STREAM = Stream(StreamAssignment(account="A", group=2, config=CONFIG, created="t"))
+
+
+def test_short_hash_matches_nats_server() -> None:
+    assert (short_hash("n2"), short_hash("$G")) == ("44jzkV9D", "szMpdrwD")
+
+
+def test_stream_subscriptions() -> None:
+    assert list(iter_stream_subscriptions(ACCOUNT, STREAM, domain="")) == [
+        (3, "a", "", 32),
+        (3, "b.>", "", 32),
+        (3, "$JS.API.DIRECT.GET.S", "_sys_", 36),
+        (3, "$JS.API.DIRECT.GET.S.>", "_sys_", 36),
+    ]
+
+
+def test_consumer_subscriptions() -> None:
+    consumer = Consumer("C", build_consumer_config({"ack_policy": "explicit", "flow_control": True}), "t")
+    assert [
+        (subject, tag) for _, subject, _, tag in iter_consumer_subscriptions(ACCOUNT, STREAM, consumer, domain="hub")
+    ] == [
+        ("$JS.API.CONSUMER.MSG.NEXT.S.C", 34),
+        ("$JS.hub.API.CONSUMER.MSG.NEXT.S.C", 34),
+        ("$JS.ACK.S.C.>", 33),
+        ("$JS.ACK.hub.szMpdrwD.S.C.>", 33),
+        ("$JS.FC.S.C.>", 35),
+    ]
+    no_ack = Consumer("N", build_consumer_config({}), "t")
+    assert [subject for _, subject, _, _ in iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="")] == [
+        "$JS.API.CONSUMER.MSG.NEXT.S.N"
+    ]

@@ -1,0 +1,61 @@
+"""Tests for `/metrics` while the JetStream role is down."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+
+from starlette.requests import Request
+
+from services.monitor.metrics.endpoint import MetricsEndpoint
+from services.monitor.system.client import ServerQueryClient
+from services.monitor.system.link import LinkLostError, ReplyHandler
+from services.monitor.web.responses import HttpResponse
+from services.shared.process.role_plan import Identity
+from tests.kit.recorded_pages import load_recorded_page
+
+PAGES = {
+    "VARZ": "varz-single",
+    "SUBSZ": "subsz-single",
+    "CONNZ": "connz-single",
+    "ROUTEZ": "routez-single",
+    "LEAFZ": "leafz-single",
+    "GATEWAYZ": "gatewayz-single",
+    "ACCOUNTZ": "accountz-single-G",
+    "STATZ": "accstatz-single",
+}
+IDENTITY = Identity(server_id="N1", server_name="n1", xkey="")
+
+
+class FakeRouterLink:
+    """Responds like a router whose JetStream role is not running."""
+
+    async def request(self, subject: str, body: bytes, *, timeout_s: float) -> bytes:
+        request_name = subject.rpartition(".")[2]
+        if request_name in ("JSZ", "HEALTHZ"):
+            raise LinkLostError("no responders available for request")
+        data = load_recorded_page(PAGES[request_name]) if request_name in PAGES else {}
+        return json.dumps({"server": {"id": "N1", "name": "n1"}, "data": data}).encode()
+
+    async def gather(self, subject: str, body: bytes, on_reply: ReplyHandler, *, timeout_s: float) -> None:
+        on_reply(await self.request(subject, body, timeout_s=timeout_s))
+
+
+def scrape(query: str = "") -> str:
+    metrics = MetricsEndpoint(ServerQueryClient(FakeRouterLink(), IDENTITY), requests={}, processes=tuple)
+    scope = {"type": "http", "method": "GET", "path": "/metrics", "query_string": query.encode(), "headers": []}
+    response: HttpResponse = asyncio.run(metrics.serve(Request(scope)))
+    assert response.status == 200, response.body
+    return response.body.decode()
+
+
+def test_native_metrics_with_jetstream_down() -> None:
+    text = scrape()
+    assert "\nnatsfleet_healthy 0.0\n" in text and "\nnatsfleet_connections 1.0\n" in text
+    assert "natsfleet_jetstream_" not in text
+
+
+def test_exporter_metrics_with_jetstream_down() -> None:
+    text = scrape("names=exporter")
+    assert 'gnatsd_healthz_status{server_id="' in text and 'gnatsd_varz_connections{server_id="' in text
+    assert "jetstream_server_" not in text

@@ -1,0 +1,77 @@
+"""Resolving imports against exports and installing them incrementally."""
+
+from __future__ import annotations
+
+from services.router.accounts.imports import (
+    AccountImports,
+    ResolvedServiceImport,
+    ResolvedStreamImport,
+    imports_by_account,
+    install_imports,
+)
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
+from services.shared.config.options.node import Options
+from services.shared.engine.manual import ManualEngine
+from tests.golden.manual_router import ManualRouter
+
+EXPORTER = AccountOptions(
+    name="E",
+    stream_exports=(StreamExport(subject="s.>"),),
+    service_exports=(
+        ServiceExport(subject="q.>", response_threshold_ns=7),
+        ServiceExport(subject="q.many", response_type="Streamed"),
+    ),
+)
+IMPORTER = AccountOptions(
+    name="I",
+    stream_imports=(StreamImport(account="E", subject="s.*.*", to="x.$2.$1"),),
+    service_imports=(
+        ServiceImport(account="E", subject="q.many", to="many.*", share=True),
+        ServiceImport(account="E", subject="q.*", to="one.*"),
+    ),
+)
+
+
+def test_import_uses_response_settings_of_export() -> None:
+    assert imports_by_account(Options(accounts=(EXPORTER, IMPORTER))) == {
+        "I": AccountImports(
+            streams=(ResolvedStreamImport("E", "s.*.*", "x.$2.$1"),),
+            services=(
+                ResolvedServiceImport("E", "q.many", "many.*", True, 120_000_000_000, True),
+                ResolvedServiceImport("E", "q.*", "one.$1", False, 7, False),
+            ),
+        )
+    }
+    assert imports_by_account(Options(accounts=(EXPORTER,))) == {}
+
+
+class RecordingEngine(ManualEngine):
+    """An engine that records which accounts had imports installed."""
+
+    __slots__ = ("installed",)
+
+    def install_imports(self, changes):  # type: ignore[no-untyped-def]
+        self.installed = [number for number, _ in changes]
+        super().install_imports(changes)
+
+
+def test_only_accounts_whose_imports_changed_are_installed() -> None:
+    stream = ResolvedStreamImport("E", "s", "s")
+    one, other = AccountImports(streams=(stream,)), AccountImports(streams=(ResolvedStreamImport("E", "s", "t"),))
+    router = ManualRouter("accounts { E {}, A {}, B {}, C {} }")
+    engine = RecordingEngine.__new__(RecordingEngine)
+    engine._engine = router.engine._engine
+    numbers = AccountNumbers()
+    for name in ("E", "A", "B", "C"):
+        engine.install_account(numbers.number(name))
+
+    def installed(before: dict[str, AccountImports], after: dict[str, AccountImports]) -> list[str]:
+        engine.installed = []
+        install_imports(engine, numbers, server_name="N", before=before, after=after)
+        return [numbers.name(number) for number in engine.installed]
+
+    assert installed({}, {"A": one, "B": one}) == ["A", "B"]
+    assert installed({"A": one, "B": one}, {"A": one, "B": one}) == []
+    assert installed({"A": one, "B": one}, {"B": other, "C": one}) == ["A", "B", "C"]

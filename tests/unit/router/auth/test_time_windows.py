@@ -1,0 +1,39 @@
+"""Time-of-day restrictions in user JWTs."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+import pytest
+
+from services.router.auth.time_windows import SECOND_NS, window_end_ns
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.user_limits import TimeRange, UserLimits
+
+HOUR_S = 3600
+
+
+def at(hour: int, day: int = 10) -> int:
+    """Return the timestamp of a UTC hour in January."""
+    return int(datetime(2026, 1, day, hour, tzinfo=UTC).timestamp()) * SECOND_NS
+
+
+@pytest.mark.parametrize(
+    ("location", "hour", "end"),
+    [
+        ("UTC", 9, at(12)),
+        ("UTC", 7, None),
+        ("UTC", 12, None),
+        ("Europe/Berlin", 8, at(11)),
+        ("UTC", 23, at(2, day=11)),
+    ],
+)
+def test_window_end(location: str, hour: int, end: int | None) -> None:
+    windows = (TimeRange(start_s=8 * HOUR_S, end_s=12 * HOUR_S), TimeRange(start_s=22 * HOUR_S, end_s=2 * HOUR_S))
+    grants = UserLimits(times=windows, times_location=location)
+    assert window_end_ns(grants, now_ns=at(hour)) == end
+
+
+def test_unknown_time_zone_is_rejected() -> None:
+    with pytest.raises(ClaimsError, match="unknown time zone"):
+        window_end_ns(UserLimits(times_location="Nowhere/At all"), now_ns=at(9))

@@ -1,0 +1,65 @@
+"""Every nats-server option is either supported or explicitly rejected, never both."""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Mapping
+
+import pytest
+
+from services.shared.config.errors import InvalidOptionsError
+from services.shared.config.schema import (
+    accounts,
+    authorization,
+    cluster,
+    gateway,
+    jetstream,
+    mappings,
+    permissions,
+    tls,
+    top_level,
+    websocket,
+)
+from services.shared.config.schema.rules import Rule
+from services.shared.config.schema.unsupported import UNSUPPORTED
+from tests.kit.config_files import load
+from tests.kit.config_tables import SPEC_DIR
+
+NAMES = {block: names.split() for block, names in tomllib.loads((SPEC_DIR / "names.toml").read_text()).items()}
+SUPPORTED: dict[str, Mapping[str, Rule]] = {
+    "top level": top_level._RULES,
+    "authorization": authorization._RULES,
+    "user": authorization._USER_RULES,
+    "permissions": permissions._RULES,
+    "responses": permissions._RESPONSE_RULES,
+    "account": accounts._RULES,
+    "limits": accounts._LIMIT_RULES,
+    "destination": mappings._RULES,
+    "tls": tls._RULES,
+    "cluster": cluster._RULES,
+    "cluster authorization": cluster._AUTHORIZATION_RULES,
+    "gateway": gateway._RULES,
+    "remote gateway": gateway._REMOTE_RULES,
+    "gateway authorization": gateway._AUTHORIZATION_RULES,
+    "jetstream": jetstream._RULES,
+    "jetstream limits": jetstream._LIMIT_RULES,
+    "account jetstream": jetstream._ACCOUNT_RULES,
+    "websocket": websocket._RULES,
+    "websocket authorization": websocket._AUTHORIZATION_RULES,
+}
+NATSFLEET_ONLY = {"fleet"}
+
+
+@pytest.mark.parametrize("block", NAMES)
+def test_tables_match_nats_server_options(block: str) -> None:
+    unsupported = set(UNSUPPORTED.get(block, ()))
+    assert not unsupported & set(SUPPORTED[block])
+    assert unsupported | set(SUPPORTED[block]) == set(NAMES[block]) | (
+        NATSFLEET_ONLY if block == "top level" else set()
+    )
+
+
+@pytest.mark.parametrize("name", sorted(UNSUPPORTED["top level"]))
+def test_unsupported_error_has_name_and_position(name: str) -> None:
+    with pytest.raises(InvalidOptionsError, match=rf'^node.conf:2:1: option "{name}" is not supported yet: \w.*\n$'):
+        load(f"port: -1\n{name.title()}: x1")

@@ -1,0 +1,151 @@
+"""Import authorization and cycle detection. Error messages are tested by the tables in `spec/config`."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from services.shared.config.import_validation import (
+    allows_importer,
+    find_export,
+    find_import_export_errors,
+    intersection,
+)
+from services.shared.config.options.accounts import AccountOptions
+from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport
+from services.shared.subjects.tokens import matches
+from services.shared.subjects.transform import find_import_error, local_filter, number_wildcards
+
+
+def test_narrowest_export_wins() -> None:
+    exports = [
+        StreamExport(subject="a.>"),
+        StreamExport(subject="a.secret.*", accounts=("C",)),
+        StreamExport(subject="*.secret.*"),
+        StreamExport(subject="a.secret.x"),
+    ]
+    for subject, expected in [("a.b", 0), ("a.secret.y", 1), ("a.secret.x", 3), ("b.secret.x", 2), ("a.secret.*", 1)]:
+        assert find_export(exports, subject) is exports[expected], subject
+    assert find_export(exports, "b") is None
+
+
+def test_export_restricts_importers() -> None:
+    assert allows_importer(StreamExport(subject="a"), importer="X", subject="a")
+    assert not allows_importer(StreamExport(subject="a", accounts=("B",)), importer="X", subject="a")
+    own = StreamExport(subject="a.*", account_token_position=2)
+    assert allows_importer(own, importer="X", subject="a.X")
+    assert not allows_importer(own, importer="X", subject="a.Y")
+    assert not allows_importer(own, importer="X", subject="a.*")
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "both"),
+    [
+        ("a.*", "*.b", "a.b"),
+        ("a.>", "*.b.c", "a.b.c"),
+        (">", "a.*", "a.*"),
+        ("a.>", "a", None),
+        ("a.b", "a.c", None),
+        ("*.>", "a.>", "a.>"),
+    ],
+)
+def test_filter_intersection(one: str, other: str, both: str | None) -> None:
+    assert intersection(one, other) == both
+    assert intersection(other, one) == both
+
+
+PATTERNS = st.lists(st.sampled_from("ab*"), min_size=1, max_size=3).flatmap(
+    lambda tokens: st.sampled_from([".".join(tokens), ".".join([*tokens, ">"])])
+)
+
+
+@given(PATTERNS, PATTERNS, st.lists(st.sampled_from("abc"), min_size=1, max_size=5).map(".".join))
+def test_intersection_matches_common_subjects(one: str, other: str, subject: str) -> None:
+    both = intersection(one, other)
+    assert (matches(one, subject) and matches(other, subject)) == (both is not None and matches(both, subject))
+
+
+def test_import_must_use_each_wildcard_once() -> None:
+    assert number_wildcards("x.*.b.*.>") == "x.$1.b.$2.>"
+    assert local_filter("x.$2.{{wildcard(1)}}.$x.>") == "x.*.*.$x.>"
+    assert find_import_error(subject="a.*.*", to="b.$2.{{wildcard(1)}}") is None
+    for to in ("b.$1", "b.$1.$1", "b.$1.$2.$2", "b.{{partition(3,1)}}.$2", "b.$3.$1"):
+        assert find_import_error(subject="a.*.*", to=to) is not None
+    assert find_import_error(subject="a.$1.*", to="b.$1") == "invalid subject"
+    assert find_import_error(subject="$SYS.*", to="b.$1") is None
+
+
+NAMES = ("A", "B", "C")
+
+
+def services(edges: list[tuple[str, str, str, str]]) -> list[AccountOptions]:
+    """Build accounts that export everything, with imports given as `(importer, exporter, subject, to)`."""
+    return [
+        AccountOptions(
+            name=name,
+            service_exports=(ServiceExport(subject=">"),),
+            service_imports=tuple(
+                ServiceImport(account=exporter, subject=subject, to=to)
+                for importer, exporter, subject, to in edges
+                if importer == name
+            ),
+        )
+        for name in NAMES
+    ]
+
+
+@pytest.mark.parametrize(
+    "edges",
+    [
+        [("A", "B", "b", "a"), ("B", "A", "a", "b")],
+        [("A", "B", "b.*", "a.$1"), ("B", "C", "c.$1", "b.*"), ("C", "A", "a.x", "c.>")],
+        [("A", "A", "a", "a")],
+        # The subject grows on each pass.
+        [("A", "B", "b.>", "a.>"), ("B", "A", "a.z.>", "b.>")],
+        [("A", "B", ">", ">"), ("B", "C", ">", ">"), ("C", "A", ">", ">")],
+    ],
+)
+def test_import_closing_cycle_is_rejected(edges: list[tuple[str, str, str, str]]) -> None:
+    errors = list(find_import_export_errors(services(edges)))
+    assert len(errors) == 1
+    assert errors[0].endswith(": import forms a cycle")
+    for left_out in range(len(edges)):
+        assert not list(find_import_export_errors(services(edges[:left_out] + edges[left_out + 1 :])))
+
+
+def test_mutual_imports_without_loop_are_allowed() -> None:
+    assert not list(find_import_export_errors(services([("A", "B", "x", "foo"), ("B", "A", "y", "x")])))
+    assert not list(find_import_export_errors(services([("A", "B", "b.>", "a.>"), ("B", "A", "a.>", "c.>")])))
+
+
+def test_cycle_search_terminates() -> None:
+    ladder = [
+        (a, b, f"{n + 1}.>", f"{n}.>") for n in range(30) for a, b in (("A", "B"), ("B", "A"), ("A", "C"), ("C", "A"))
+    ]
+    errors = list(find_import_export_errors(services(ladder)))
+    assert all("cycle" in error or "chains" in error for error in errors)
+
+
+LITERALS = st.lists(st.sampled_from("ab"), min_size=1, max_size=3).map(".".join)
+EDGES = st.lists(
+    st.tuples(st.sampled_from(NAMES), st.sampled_from(NAMES), LITERALS, PATTERNS),
+    min_size=1,
+    max_size=5,
+    unique_by=lambda edge: (edge[0], edge[1], edge[3]),
+)
+
+
+@given(EDGES, st.sampled_from(NAMES), LITERALS)
+def test_accepted_imports_never_loop(edges: list[tuple[str, str, str, str]], account: str, subject: str) -> None:
+    accounts = services(edges)
+    if list(find_import_export_errors(accounts)):
+        return
+    pending, hops = [(account, subject)], 0
+    while pending:
+        current, published = pending.pop()
+        for importer, exporter, remote, to in edges:
+            if importer == current and matches(to, published):
+                hops += 1
+                pending.append((exporter, remote))
+        assert hops <= 2 ** len(edges)

@@ -1,0 +1,20 @@
+"""Pausing the garbage collector."""
+
+from __future__ import annotations
+
+import gc
+
+from services.shared.process import garbage
+
+
+def test_resume_freezes_existing_objects() -> None:
+    frozen_before = gc.get_freeze_count()
+    try:
+        garbage.pause()
+        assert not gc.isenabled()
+        garbage.resume()
+        assert gc.isenabled()
+        assert gc.get_freeze_count() > frozen_before
+    finally:
+        gc.unfreeze()
+        gc.enable()
