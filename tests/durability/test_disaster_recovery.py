@@ -56,10 +56,13 @@ async def test_wiped_majority_recovers_from_survivor(fleet):
         cluster.wipe("n2", "n3")
         await cluster.start("n2", "n3").check_serving(at="n3")
         assert (await watcher.client.expect_message()).json()["stream"] == "ORDERS"
-    await cluster.wait_for_log("n1", "'APP > ORDERS' lost its quorum and resumes")
-    lines = (await get(fleet["n1"], "/metrics")).text.splitlines()
+    # A wiped node may catch up before the survivor steps down. Either copy is then the best one and reports the recovery.
+    for group in ("'APP > ORDERS'", "meta group"):
+        report = f"{group} lost its quorum and resumes from the best remaining copy"
+        await eventually(lambda report=report: any(report in fleet[name].log_text() for name in cluster.names))
+    lines = [line for name in cluster.names for line in (await get(fleet[name], "/metrics")).text.splitlines()]
     assert (
-        next(float(line.split()[-1]) for line in lines if line.startswith("natsfleet_jetstream_recoveries_total")) >= 2
+        sum(float(line.split()[-1]) for line in lines if line.startswith("natsfleet_jetstream_recoveries_total")) >= 2
     )
 
 

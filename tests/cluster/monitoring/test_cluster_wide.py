@@ -85,7 +85,7 @@ async def test_remote_errors_match_local_errors() -> None:
             page = await get(servers[0], f"/connz?sort=foo&server={name}")
             assert (page.status, page.text) == (400, "invalid sorting option: foo")
         assert "goroutine" in (await get(servers[0], "/stacksz?server=r3")).text
-        assert "links_loop" in (await get(servers[0], "/stacksz")).text
+        assert "links.py" in (await get(servers[0], "/stacksz")).text
 
 
 async def test_unresponsive_server_gives_partial_result() -> None:

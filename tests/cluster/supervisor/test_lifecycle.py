@@ -194,7 +194,7 @@ def test_duplicate_sigint_stays_graceful(tmp_path: Path) -> None:
         node.signal(signal.SIGINT)
         node.signal(signal.SIGINT)
         assert node.wait_exit(seconds=2) == 0
-        assert "is killed" not in node.log
+        assert "did not stop in time" not in node.log
 
 
 def test_sigquit_dumps_stacks_and_exits_2(tmp_path: Path) -> None:
@@ -203,7 +203,7 @@ def test_sigquit_dumps_stacks_and_exits_2(tmp_path: Path) -> None:
         node.signal(signal.SIGQUIT)
         assert node.wait_exit(seconds=2) == 2
         assert has_exited(role)
-        assert "children_loop.py" in node.log
+        assert "event_loop.py" in node.log
         assert "echo.py" in node.log
 
 
