@@ -1,4 +1,4 @@
-"""`python -m tests.faults.failover [--strikes N]`: measures the publish outage when a stream leader is killed under
+"""`python -m tests.faults.failover [--kills N]`: measures the publish outage when a stream leader is killed under
 load.
 
 It uses an R3 stream, one publisher per node and a periodic probe. The outage is the time from the kill to the ack of a
@@ -87,9 +87,9 @@ async def measure(kills: int, folder: Path) -> None:
 def main() -> None:
     """Parse the arguments and run the measurement."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.failover")
-    parser.add_argument("--strikes", type=int, default=10)
+    parser.add_argument("--kills", "--strikes", type=int, default=10)
     with tempfile.TemporaryDirectory() as folder:
-        trio.run(measure, parser.parse_args().strikes, Path(folder))
+        trio.run(measure, parser.parse_args().kills, Path(folder))
 
 
 if __name__ == "__main__":

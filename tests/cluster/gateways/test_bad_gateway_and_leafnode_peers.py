@@ -87,7 +87,7 @@ GATEWAY = ListenerKind(
 LEAF = ListenerKind(
     name="leaf", pair=leafnode_pair, connect_peer=leaf_peer, fields=b'"version":"2.15.1"', page="/leafz"
 )
-listeners = pytest.mark.parametrize("door", [GATEWAY, LEAF], ids=lambda listener: listener.name)
+listeners = pytest.mark.parametrize("listener", [GATEWAY, LEAF], ids=lambda listener: listener.name)
 pairs = pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
 both = pytest.mark.parametrize("kind", [OURS, REAL], ids=lambda kind: kind.value)
 
@@ -135,10 +135,10 @@ async def checked_pair(listener: ListenerKind, kinds: Kinds) -> AsyncIterator[tu
 
 @listeners
 @pairs
-async def test_garbage_closes_connection(door: ListenerKind, kinds: Kinds) -> None:
-    async with checked_pair(door, kinds) as (server, _, _), trio.open_nursery() as nursery:
+async def test_garbage_closes_connection(listener: ListenerKind, kinds: Kinds) -> None:
+    async with checked_pair(listener, kinds) as (server, _, _), trio.open_nursery() as nursery:
         for garbage in GARBAGE:
-            nursery.start_soon(_expect_disconnect, door, server, garbage)
+            nursery.start_soon(_expect_disconnect, listener, server, garbage)
 
 
 async def _expect_disconnect(listener: ListenerKind, server: Server, garbage: bytes) -> None:
@@ -151,11 +151,11 @@ async def _expect_disconnect(listener: ListenerKind, server: Server, garbage: by
 
 @listeners
 @pairs
-async def test_wrong_credentials_are_rejected(door: ListenerKind, kinds: Kinds) -> None:
-    async with checked_pair(door, kinds) as (server, _, _):
+async def test_wrong_credentials_are_rejected(listener: ListenerKind, kinds: Kinds) -> None:
+    async with checked_pair(listener, kinds) as (server, _, _):
         for password in ("", "s3cre", "s3cret ", "x" * 1000):
-            async with door.connect_peer(server) as peer:
-                fields = door.fields + b',"user":"r","pass":"%s"' % password.encode()
+            async with listener.connect_peer(server) as peer:
+                fields = listener.fields + b',"user":"r","pass":"%s"' % password.encode()
                 await peer.send(b"CONNECT {%s}\r\nPING\r\n" % fields)
                 lines = [error for error in await peer.read_until_closed() if error.startswith(b"-ERR")]
                 assert lines == [b"-ERR 'Authorization Violation'"]
@@ -181,14 +181,14 @@ async def test_wrong_port_is_reported(listener: ListenerKind, kinds: Kinds, fiel
 
 @listeners
 @pairs
-async def test_partial_handshake_does_not_disrupt_traffic(door: ListenerKind, kinds: Kinds) -> None:
+async def test_partial_handshake_does_not_disrupt_traffic(listener: ListenerKind, kinds: Kinds) -> None:
     """A valid CONNECT is followed by a partial line, garbage or EOF."""
-    async with checked_pair(door, kinds) as (server, a, b):
-        connect = b'CONNECT {%s,"user":"r","pass":"s3cret"}\r\n' % door.fields
+    async with checked_pair(listener, kinds) as (server, a, b):
+        connect = b'CONNECT {%s,"user":"r","pass":"s3cret"}\r\n' % listener.fields
         for rest in (b"", b'INFO {"server_id":', b"INFO {]\r\n", b"INFO []\r\n", b"\xff" * 5000, b"-ERR 'no'\r\n"):
-            async with door.connect_peer(server) as peer:
+            async with listener.connect_peer(server) as peer:
                 await peer.send(connect + rest)
-                if rest.endswith(b"\r\n") and door is GATEWAY:
+                if rest.endswith(b"\r\n") and listener is GATEWAY:
                     with trio.fail_after(CLOSE_TIMEOUT_S):
                         await peer.read_until_closed()
             await assert_low_latency(a, b)
@@ -196,8 +196,8 @@ async def test_partial_handshake_does_not_disrupt_traffic(door: ListenerKind, ki
 
 @listeners
 @both
-async def test_unterminated_line_closes_connection(door: ListenerKind, kind: ServerKind) -> None:
-    async with door.pair((kind, kind)) as (server, _), door.connect_peer(server) as peer:
+async def test_unterminated_line_closes_connection(listener: ListenerKind, kind: ServerKind) -> None:
+    async with listener.pair((kind, kind)) as (server, _), listener.connect_peer(server) as peer:
         for _ in range(40):
             await peer.send(b"x" * LINE_BYTES)
         await peer.read_until_closed()
@@ -207,10 +207,10 @@ async def test_unterminated_line_closes_connection(door: ListenerKind, kind: Ser
 
 @listeners
 @pairs
-async def test_idle_connections_do_not_disrupt_traffic(door: ListenerKind, kinds: Kinds) -> None:
+async def test_idle_connections_do_not_disrupt_traffic(listener: ListenerKind, kinds: Kinds) -> None:
     """Idle connections time out, and a later connection receives INFO."""
-    async with checked_pair(door, kinds) as (server, a, b), AsyncExitStack() as stack:
-        port = leaf_port(server) if door is LEAF else await gateway_port(server)
+    async with checked_pair(listener, kinds) as (server, a, b), AsyncExitStack() as stack:
+        port = leaf_port(server) if listener is LEAF else await gateway_port(server)
         silent = [
             await stack.enter_async_context(await trio.open_tcp_stream("127.0.0.1", port)) for _ in range(IDLE_PEERS)
         ]
@@ -230,8 +230,8 @@ async def test_idle_connections_do_not_disrupt_traffic(door: ListenerKind, kinds
 
 @listeners
 @pairs
-async def test_slow_handshake_times_out(door: ListenerKind, kinds: Kinds) -> None:
-    async with checked_pair(door, kinds) as (server, a, b), door.connect_peer(server) as peer:
+async def test_slow_handshake_times_out(listener: ListenerKind, kinds: Kinds) -> None:
+    async with checked_pair(listener, kinds) as (server, a, b), listener.connect_peer(server) as peer:
         started = time.monotonic()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_send_slowly, peer, b'CONNECT {"name":"' + b"x" * 10_000)

@@ -54,7 +54,7 @@ async def test_gateway_over_tls(kinds: Kinds, extra: str, authority: Certificate
 async def test_untrusted_peer_is_rejected(
     authority: CertificateAuthority, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    untrusted_ca = CertificateAuthority(tmp_path_factory.mktemp("strangers"))
+    untrusted_ca = CertificateAuthority(tmp_path_factory.mktemp("untrusted"))
     async with running_server(
         ServerKind.NATSFLEET, config=gateway_config(name="G0", more=build_tls_block(authority))
     ) as seed:

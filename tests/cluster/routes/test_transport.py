@@ -84,7 +84,7 @@ async def test_route_over_tls(kinds: Kinds, compression: str, authority: Certifi
 async def test_untrusted_ca_is_rejected(
     kinds: Kinds, authority: CertificateAuthority, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    untrusted_ca = CertificateAuthority(tmp_path_factory.mktemp("strangers"), name="strangers")
+    untrusted_ca = CertificateAuthority(tmp_path_factory.mktemp("untrusted"), name="untrusted")
     more = {"more": build_tls_block(authority), "joiner_more": build_tls_block(untrusted_ca)}
     async with clustered_pair(kinds, monitoring=True, **more) as (seed, joiner):
         for server in (seed, joiner):

@@ -82,9 +82,9 @@ async def test_pause_advisory_is_sent_once_per_change(js: JetStreamClient, subsc
         await js.api("CONSUMER.PAUSE.PAUSES.C", pause_until=until)
     soon = (datetime.now(UTC) + timedelta(milliseconds=500)).isoformat().replace("+00:00", "Z")
     await js.api("CONSUMER.PAUSE.PAUSES.C", pause_until=soon)
-    told = [(await subscriber.expect_message()).json() for _ in range(6)]
+    advisories = [(await subscriber.expect_message()).json() for _ in range(6)]
     states = [(True, future), (False, past), (True, future), (False, never), (True, soon), (False, soon)]
-    assert [(advisory["paused"], advisory["pause_until"].rstrip("0Z")) for advisory in told] == [
+    assert [(advisory["paused"], advisory["pause_until"].rstrip("0Z")) for advisory in advisories] == [
         (paused, until.rstrip("0Z")) for paused, until in states
     ]
     await js.api("STREAM.DELETE.PAUSES")
@@ -94,12 +94,12 @@ async def test_api_audit_advisory(js: JetStreamClient, subscriber: RawClient, se
     await subscriber.subscribe("$JS.EVENT.ADVISORY.API")
     await subscriber.ping_pong()
     response = await js.api_unchecked("STREAM.INFO.NONE", subjects_filter=">")
-    while (told := (await subscriber.expect_message()).json())["subject"] != "$JS.API.STREAM.INFO.NONE":
+    while (audit := (await subscriber.expect_message()).json())["subject"] != "$JS.API.STREAM.INFO.NONE":
         pass  # Skip audits of earlier requests.
-    assert (told["type"], told["server"]) == (f"{TYPE}.api_audit", "n1")
-    assert (json.loads(told["request"]), json.loads(told["response"])) == ({"subjects_filter": ">"}, response)
-    assert told["client"]["acc"] == "$G"
-    assert ("id" in told["client"]) == (server_kind is ServerKind.NATS_SERVER)  # A documented divergence.
+    assert (audit["type"], audit["server"]) == (f"{TYPE}.api_audit", "n1")
+    assert (json.loads(audit["request"]), json.loads(audit["response"])) == ({"subjects_filter": ">"}, response)
+    assert audit["client"]["acc"] == "$G"
+    assert ("id" in audit["client"]) == (server_kind is ServerKind.NATS_SERVER)  # A documented divergence.
 
 
 async def test_snapshot_and_restore_advisories(

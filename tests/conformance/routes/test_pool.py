@@ -74,7 +74,7 @@ async def test_info_advertises_pool_size(shared_server: StartServer) -> None:
 
 
 async def test_pool_connects_serially_and_pinned_routes_immediately(server_kind: ServerKind) -> None:
-    async with fake_route_listener("DOOR", route_pool_size=3) as listener:
+    async with fake_route_listener("PEER", route_pool_size=3) as listener:
         config = cluster_config(routes=(listener.port,), more="accounts: [P]") + USERS
         async with running_server(server_kind, config=config):
             peers = await listener.accept_all_within(QUIET_S, answers_pings=False)
@@ -92,7 +92,7 @@ async def test_pool_connects_serially_and_pinned_routes_immediately(server_kind:
 
 @pytest.mark.parametrize(("size", "slots"), [(1, 3), (5, 5)])
 async def test_larger_pool_size_wins(server_kind: ServerKind, size: int, slots: int) -> None:
-    async with fake_route_listener("DOOR", route_pool_size=size) as listener:
+    async with fake_route_listener("PEER", route_pool_size=size) as listener:
         config = cluster_config(routes=(listener.port,)) + USERS
         async with running_server(server_kind, config=config):
             peers = [await listener.next() for _ in range(slots + 1)]
@@ -102,7 +102,7 @@ async def test_larger_pool_size_wins(server_kind: ServerKind, size: int, slots: 
 
 
 async def test_unpooled_peer_gets_one_route(server_kind: ServerKind) -> None:
-    async with fake_route_listener("DOOR") as listener:
+    async with fake_route_listener("PEER") as listener:
         config = cluster_config(routes=(listener.port,)) + USERS
         async with running_server(server_kind, config=config):
             # nats-server also opens a system account route, and closes it on learning that the peer has no pool.
@@ -119,7 +119,7 @@ async def test_unpooled_peer_gets_one_route(server_kind: ServerKind) -> None:
 
 
 async def test_lost_route_is_reconnected(server_kind: ServerKind) -> None:
-    async with fake_route_listener("DOOR", route_pool_size=3) as listener:
+    async with fake_route_listener("PEER", route_pool_size=3) as listener:
         config = cluster_config(routes=(listener.port,)) + USERS
         async with running_server(server_kind, config=config):
             peers = [await listener.next() for _ in range(4)]
@@ -136,7 +136,7 @@ async def test_lost_route_is_reconnected(server_kind: ServerKind) -> None:
 
 
 async def test_accepting_peer_cannot_set_pool_index(server_kind: ServerKind) -> None:
-    async with fake_route_listener("DOOR", route_pool_size=3, route_pool_idx=2) as listener:
+    async with fake_route_listener("PEER", route_pool_size=3, route_pool_idx=2) as listener:
         config = cluster_config(routes=(listener.port,), more="pool_size: 3") + "no_system_account: true\n"
         async with running_server(server_kind, config=config):
             peer = await listener.accept()
