@@ -13,16 +13,16 @@ from tests.golden.transcript import Transcript, decode_bytes, parse_transcript, 
 from tests.kit.s2 import encode_uncompressed
 
 CORPUS = Path(__file__).parent / "corpus"
-NATS_SERVER_STREAMS = Path(__file__).parent.parent / "core" / "tests" / "s2"
+S2_CAPTURES = Path(__file__).parent.parent / "core" / "tests" / "behaviour" / "s2"
 CLIENTS = 4
-PIECE_BYTES = 255
+CHUNK_BYTES = 255
 OPTION_FLAGS = b"\x0c"
 MASK = b"\x11\x22\x33\x44"
 
 
-def extract_sends(dialogue: Transcript) -> list[tuple[str, bytes]]:
+def extract_sends(transcript: Transcript) -> list[tuple[str, bytes]]:
     """Return the connection name and data of each send, in order."""
-    return [(step.connection, decode_bytes(step.text)) for step in dialogue.steps if step.sends]
+    return [(step.connection, decode_bytes(step.text)) for step in transcript.steps if step.sends]
 
 
 def build_feed_program(steps: list[tuple[str, bytes]]) -> bytes:
@@ -31,9 +31,9 @@ def build_feed_program(steps: list[tuple[str, bytes]]) -> bytes:
     program = b""
     for name, data in steps:
         client = names.index(name) % CLIENTS
-        for start in range(0, len(data), PIECE_BYTES):
-            piece = data[start : start + PIECE_BYTES]
-            program += bytes([client, len(piece)]) + piece
+        for start in range(0, len(data), CHUNK_BYTES):
+            chunk = data[start : start + CHUNK_BYTES]
+            program += bytes([client, len(chunk)]) + chunk
         program += b"".join(bytes([reader | 5 << 2, 255]) for reader in range(CLIENTS))
     return program
 
@@ -46,6 +46,9 @@ def encode_frame(data: bytes) -> bytes:
 
 def main() -> None:
     """Write the seeds for all targets."""
+    captures = sorted(S2_CAPTURES.glob("*.s2"))
+    if not captures:
+        raise SystemExit(f"no S2 captures (*.s2) in {S2_CAPTURES}")
     for target in ("client_parser", "engine_feed", "s2_reader", "ws_decode"):
         (CORPUS / target).mkdir(parents=True, exist_ok=True)
     for path in transcript_paths():
@@ -58,7 +61,7 @@ def main() -> None:
         s2_stream = b"".join(encode_uncompressed(data) for _, data in steps)
         (CORPUS / "s2_reader" / f"dialogue-{path.stem}").write_bytes(b"\x06\x01" + s2_stream)
         (CORPUS / "ws_decode" / f"dialogue-{path.stem}").write_bytes(b"\x00\x07" + framed)
-    for path in sorted(NATS_SERVER_STREAMS.glob("*.s2")):
+    for path in captures:
         (CORPUS / "s2_reader" / path.stem).write_bytes(b"\xff\x40" + path.read_bytes())
 
 
