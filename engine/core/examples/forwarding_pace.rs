@@ -4,8 +4,9 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::protocol::ConnectOptions;
 
 const INPUT_BYTES: usize = 256 << 10;
 const ROUNDS: usize = 400;

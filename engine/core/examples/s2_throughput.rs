@@ -3,7 +3,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use natsfleet_core::s2::{Level, Reader, Writer};
+use natsfleet_core::transport::s2::{Level, Reader, Writer};
 
 const BATCH_BYTES: usize = 64 << 10;
 const ROUNDS: usize = 2000;

@@ -6,7 +6,7 @@
 use std::hint::black_box;
 use std::time::Instant;
 
-use natsfleet_core::websocket::{Flate, WsCodec, WsOptions};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsOptions};
 
 const READ_BYTES: usize = 64 * 1024;
 const TOTAL_BYTES: usize = 1 << 30;

@@ -1,6 +1,8 @@
 //! The model of one client connection.
 
-use natsfleet_core::conn::{Admission, ConnectOptions, Traffic};
+use natsfleet_core::connections::Admission;
+use natsfleet_core::monitoring::Traffic;
+use natsfleet_core::protocol::ConnectOptions;
 
 use crate::permissions::ModelPermissions;
 use crate::rng::SimRng;

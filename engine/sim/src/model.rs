@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use natsfleet_core::conn::Traffic;
-use natsfleet_core::errors;
-use natsfleet_core::event::Violation;
-use natsfleet_core::subject;
+use natsfleet_core::monitoring::{Traffic, Violation};
+use natsfleet_core::protocol::errors;
+use natsfleet_core::subjects::subject;
 
 use crate::client::{Client, Subscription};
 use crate::operations::{Message, Operation};

@@ -196,7 +196,7 @@ fn encode(rng: &mut SimRng, operation: &Operation) -> Vec<u8> {
 }
 
 fn invalid_operation(rng: &mut SimRng) -> (Operation, Vec<u8>) {
-    use natsfleet_core::errors as e;
+    use natsfleet_core::protocol::errors as e;
     let cases: [(&[u8], Option<&str>); 8] = [
         (b"NONSENSE\r\n", Some(e::UNKNOWN_PROTOCOL_OPERATION)),
         (b"\r\n", Some(e::UNKNOWN_PROTOCOL_OPERATION)),

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::permissions::{Permissions, PermissionsSpec, ResponseSpec};
-use natsfleet_core::subject;
+use natsfleet_core::subjects::permissions::{Permissions, PermissionsSpec, ResponseSpec};
+use natsfleet_core::subjects::subject;
 
 use crate::operations::random_filter;
 use crate::rng::SimRng;

@@ -1,6 +1,6 @@
 //! The expected effects of one operation.
 
-use natsfleet_core::event::Violation;
+use natsfleet_core::monitoring::Violation;
 
 /// An expected delivery to one subscription.
 #[derive(Debug, Clone, PartialEq, Eq)]

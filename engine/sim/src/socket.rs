@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use natsfleet_core::buffer_pool::BufferPool;
 use natsfleet_core::engine::Engine;
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::outbuf::OutBuf;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::transport::buffer_pool::BufferPool;
+use natsfleet_core::transport::outbuf::OutBuf;
 
 use crate::operations::Operation;
 use crate::output::{parse_frames, Frame};
@@ -198,9 +198,9 @@ impl SimSocket {
         let Some(mut out) = self.offloaded.take() else { return };
         let capacity = if self.read_mode == ReadMode::Greedy { usize::MAX } else { self.capacity };
         let written = out.pending().min(capacity);
-        let mut spent = BufferPool::default();
-        out.consume(written, &mut spent);
-        engine.detach_output(&mut out, spent, &[]);
+        let mut freed = BufferPool::default();
+        out.consume(written, &mut freed);
+        engine.detach_output(&mut out, freed, &[]);
         engine.return_output(self.slot, out, written, input, now_ns);
         self.capacity = self.capacity.saturating_sub(written);
         // `pending` is empty if the connection was closed as a slow consumer.

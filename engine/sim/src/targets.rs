@@ -4,14 +4,15 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Event;
 use natsfleet_core::imports::{Imports, LatencySpec, ResponseType, Sampling, ServiceImportSpec, StreamImportSpec};
+use natsfleet_core::monitoring::Event;
 use natsfleet_core::protocol::client::{next_frame, Limits, Parsed};
-use natsfleet_core::s2::{Level, Reader, S2Error, Writer, CHUNK_PLAIN_BYTES_MAX};
-use natsfleet_core::websocket::{Flate, WsCodec, WsError, WsOptions, INFLATED_PAUSE_BYTES};
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::ConnectOptions;
+use natsfleet_core::transport::s2::{Level, Reader, S2Error, Writer, CHUNK_PLAIN_BYTES_MAX};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsError, WsOptions, INFLATED_PAUSE_BYTES};
 
 use crate::output::parse_frames;
 
@@ -118,9 +119,9 @@ fn take_output(engine: &mut Engine, slot: u32, input: &[u8], output: &mut Vec<u8
     });
     let pending = conn.out().pending();
     engine.record_written(slot, pending);
-    let mut touched = Vec::new();
-    engine.take_dirty(&mut touched);
-    for slot in touched {
+    let mut dirty = Vec::new();
+    engine.take_dirty(&mut dirty);
+    for slot in dirty {
         engine.flushed(slot, input, 1);
     }
 }
@@ -281,10 +282,10 @@ impl FeedFuzzer {
 
     /// Flushes as if all sockets were full: output stays pending and borrowed input is copied.
     fn flush(&mut self, input: &[u8]) {
-        let mut touched = Vec::new();
+        let mut dirty = Vec::new();
         while self.engine.has_dirty() {
-            self.engine.take_dirty(&mut touched);
-            for &slot in &touched {
+            self.engine.take_dirty(&mut dirty);
+            for &slot in &dirty {
                 self.engine.flushed(slot, input, self.now_ns);
                 assert!(self.engine.conn(slot).is_none_or(|conn| !conn.out().has_borrowed()));
             }
@@ -428,13 +429,13 @@ pub fn s2_reader(data: &[u8]) {
     if whole.1.is_none() {
         assert!(whole.0 == chunked.0, "{} bytes unchunked, {} chunked", whole.0.len(), chunked.0.len());
     }
-    for effort in [Level::None, Level::Fast, Level::Better, Level::Best] {
+    for level in [Level::None, Level::Fast, Level::Better, Level::Best] {
         let plain = whole.0.get(..whole.0.len().min(INPUT_MAX)).unwrap_or(&[]);
         let (head, tail) = plain.split_at(plain.len().min(usize::from(chunk)));
         let mut wire = Vec::new();
-        Writer::default().encode(&[head, tail], effort, &mut wire);
+        Writer::default().encode(&[head, tail], level, &mut wire);
         assert!(wire.len() <= plain.len() + 32, "{} bytes became {}", plain.len(), wire.len());
-        assert!(decompress(&wire, wire.len().max(1), usize::MAX >> 1) == (plain.to_vec(), None), "{effort:?}");
+        assert!(decompress(&wire, wire.len().max(1), usize::MAX >> 1) == (plain.to_vec(), None), "{level:?}");
     }
 }
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use natsfleet_core::conn::Traffic;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Violation;
+use natsfleet_core::monitoring::{Traffic, Violation};
+use natsfleet_core::protocol::errors::CloseReason;
 
 use crate::model::Model;
 use crate::operations::Workload;

@@ -5,9 +5,10 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::ConnectOptions;
 
 static ALLOCATED: AtomicUsize = AtomicUsize::new(0);
 
@@ -40,8 +41,8 @@ fn churn_connections(engine: &mut Engine, first_cid: u64) {
     let slots: Vec<u32> = (first_cid..first_cid + CONNECTIONS)
         .map(|cid| {
             let options = ConnectOptions { verbose: false, ..ConnectOptions::default() };
-            let client_info = vec![b'n'; 500].into();
-            engine.open(Admission { cid, metadata: client_info, options, ..Admission::default() }, 1)
+            let metadata = vec![b'n'; 500].into();
+            engine.open(Admission { cid, metadata, options, ..Admission::default() }, 1)
         })
         .collect();
     for (at, &slot) in slots.iter().enumerate() {
@@ -52,9 +53,9 @@ fn churn_connections(engine: &mut Engine, first_cid: u64) {
     let message = [b"PUB everything.here 2000\r\n".as_slice(), &[b'x'; 2000], b"\r\n"].concat();
     for _ in 0..20 {
         engine.feed(slots[0], &message, 0, 1);
-        let mut touched = Vec::new();
-        engine.take_dirty(&mut touched);
-        touched.into_iter().for_each(|slot| engine.flushed(slot, &message, 1));
+        let mut dirty = Vec::new();
+        engine.take_dirty(&mut dirty);
+        dirty.into_iter().for_each(|slot| engine.flushed(slot, &message, 1));
     }
     for (at, &slot) in slots.iter().enumerate() {
         match at % 3 {
@@ -64,8 +65,8 @@ fn churn_connections(engine: &mut Engine, first_cid: u64) {
         }
         engine.remove_conn(slot);
     }
-    let mut touched = Vec::new();
-    engine.take_dirty(&mut touched);
+    let mut dirty = Vec::new();
+    engine.take_dirty(&mut dirty);
     while engine.events().pop().is_some() {}
     engine.tick(u64::MAX / 2);
 }

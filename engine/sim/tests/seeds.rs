@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use all_cores::sum_over;
 use natsfleet_sim::{simulate, SimConfig};
 
-const FRESH: u64 = 2000;
+const RANDOM_SEEDS: u64 = 2000;
 const SMALL: SimConfig = SimConfig { clients: 6, steps: 60 };
 
 #[test]
@@ -39,8 +39,8 @@ fn random_seeds_pass() {
             Err(_) => panic!("panicked; pin it in seeds.txt as: {seed} {clients} {steps}"),
         }
     };
-    let deliveries = sum_over(first..first + FRESH, run, |sum, more| *sum += more);
-    assert!(deliveries > 10 * FRESH, "only {deliveries} messages were delivered");
+    let deliveries = sum_over(first..first + RANDOM_SEEDS, run, |sum, more| *sum += more);
+    assert!(deliveries > 10 * RANDOM_SEEDS, "only {deliveries} messages were delivered");
 }
 
 #[test]

@@ -17,9 +17,9 @@ pub(crate) use request_info::{
 };
 pub(crate) use responses::{PendingResponse, ResponseId, ResponseTable};
 
-use crate::mapping::{Transform, TransformError};
-use crate::quote::quoted;
-use crate::subject;
+use crate::subjects::mapping::{Transform, TransformError};
+use crate::subjects::subject;
+use crate::util::quote::quoted;
 
 /// The response type of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -216,6 +216,3 @@ fn compile_service(spec: ServiceImportSpec) -> Result<ServiceImport, ImportError
     }
     Ok(ServiceImport { local: spec.to.clone().into(), spec, to_remote: None })
 }
-
-#[cfg(test)]
-mod tests;

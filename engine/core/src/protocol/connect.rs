@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::de::{self, Deserializer as _, IgnoredAny, MapAccess, Visitor};
 
-use crate::conn::ConnectOptions;
+use crate::protocol::connect_options::ConnectOptions;
 
 /// The CONNECT fields of an anonymous client.
 #[derive(Debug, PartialEq)]

@@ -1,5 +1,16 @@
-//! Stateless parsers for the NATS client and server protocols.
+//! The NATS client and server protocols: stateless parsers, messages and error texts.
 
 pub mod client;
+mod conn_kind;
 pub mod connect;
+mod connect_options;
+pub mod errors;
+mod gateway_reply;
+mod message;
 pub mod server;
+pub mod trace_headers;
+
+pub use conn_kind::ConnKind;
+pub use connect_options::ConnectOptions;
+pub(crate) use gateway_reply::{GatewayReply, ReplyMap, GATEWAY_REPLY_PREFIX, RECENT_NS, REPLY_AT, SERVER_AT};
+pub(crate) use message::{lists_queue, push_tail, Message};

@@ -4,7 +4,7 @@
 
 /// A subject in an account, with the queue group that must be subscribed to it, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Address<'a> {
+pub(crate) struct Address<'a> {
     pub account: &'a [u8],
     pub subject: &'a [u8],
     pub queue: Option<&'a [u8]>,

@@ -3,10 +3,12 @@
 //! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
 //! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.
 
-mod control;
+pub(crate) mod control;
 mod jetstream_side;
 mod router_side;
-mod watches;
+pub mod stream_input;
+pub mod stream_output;
+pub(crate) mod watches;
 
 pub(crate) use jetstream_side::RouterLink;
 pub use jetstream_side::CONTROL_PLANE_WATCH;

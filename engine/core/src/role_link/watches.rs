@@ -1,14 +1,14 @@
-//! The subjects whose interest the router reports to the jetstream_node, indexed so that a SUB or UNSUB only touches the
-//! watches it can affect.
+//! The subjects whose interest the router reports to the jetstream_node, indexed so that a SUB or UNSUB only touches
+//! the watches it can affect.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound;
 
-use crate::subject;
+use crate::subjects::subject;
 
 /// Identifies a watch.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Key {
+pub(crate) enum Key {
     /// A deliver subject, watched until it is unwatched.
     Deliver(u64),
     /// The inbox of a pull request, watched until it is gone or the probe expires.
@@ -17,13 +17,13 @@ pub(super) enum Key {
 
 /// The final target of a watched subject, after mappings and service import replies.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Destination {
+pub(crate) struct Destination {
     pub account: u32,
     pub subject: Box<[u8]>,
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Watch {
+pub(crate) struct Watch {
     pub account: Box<[u8]>,
     pub subject: Box<[u8]>,
     pub queue: Option<Box<[u8]>>,

@@ -1,8 +1,9 @@
 //! Tests of `Engine::explain_publish`.
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::mapping::{DestinationSpec, MappingSpec, Mappings};
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
+use natsfleet_core::subjects::mapping::{DestinationSpec, MappingSpec, Mappings};
 use std::sync::Arc;
 
 fn engine(mappings: Option<Arc<Mappings>>) -> (Engine, u32) {

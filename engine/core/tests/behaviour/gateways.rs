@@ -1,10 +1,11 @@
 //! Two clusters of two engines, joined by gateways. Delivery must match a single server, except that queue groups
 //! prefer the publisher's cluster.
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Event;
+use natsfleet_core::monitoring::Event;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
 use proptest::prelude::*;
 
 const CLIENTS: usize = 2;
@@ -213,7 +214,7 @@ fn check_deliveries(
     subject: &str,
     tail: &str,
 ) -> Result<(), TestCaseError> {
-    let matching = |pattern: &str| natsfleet_core::subject::matches(pattern.as_bytes(), subject.as_bytes());
+    let matching = |pattern: &str| natsfleet_core::subjects::subject::matches(pattern.as_bytes(), subject.as_bytes());
     for ((server, client, sid), (pattern, queue)) in subs {
         if queue.is_none() && matching(pattern) {
             let expected = (*server, *client, format!("{subject} {sid} {tail}"));

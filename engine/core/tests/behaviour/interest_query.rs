@@ -1,7 +1,8 @@
 //! Tests of `Engine::query_interest` and its generation counter.
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
 
 const SUBJECT: &[u8] = b"$SYS.ACCOUNT.A.CONNECT";
 

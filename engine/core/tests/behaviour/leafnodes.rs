@@ -10,9 +10,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions, LeafnodeInfo, OriginSupport};
+use natsfleet_core::connections::{Admission, LeafnodeInfo, OriginSupport};
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
 use proptest::prelude::*;
 
 const SERVERS: usize = 6;
@@ -207,7 +208,7 @@ proptest! {
                     let body = format!("{sizes}~{}hi~", head.replace("\r\n", "~"));
                     let text = |sid: &u8| format!("{subject} {sid} {reply}{body}");
                     let matching = |(pattern, _): &&(&'static str, Option<&'static str>)| {
-                        natsfleet_core::subject::matches(pattern.as_bytes(), subject.as_bytes())
+                        natsfleet_core::subjects::subject::matches(pattern.as_bytes(), subject.as_bytes())
                     };
                     for ((server, sid), _) in subs.iter().filter(|(_, sub)| sub.1.is_none() && matching(sub)) {
                         let expected = (*server, text(sid));

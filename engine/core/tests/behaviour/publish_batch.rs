@@ -1,8 +1,9 @@
 //! Batched publishes must be indistinguishable from individual ones. A lowercase verb bypasses batching and provides
 //! the baseline.
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::protocol::ConnectOptions;
 use proptest::prelude::*;
 
 const CLIENTS: usize = 3;

@@ -1,7 +1,8 @@
 //! A routed queue message is forwarded to another server if the last local member has just left.
 
-use natsfleet_core::conn::{Admission, ConnKind};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::protocol::ConnKind;
 
 const ACCOUNT: u32 = 0;
 const ROUNDS: usize = 64;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions, Traffic};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::event::Event;
-use natsfleet_core::stream_input::{
+use natsfleet_core::monitoring::{Event, Traffic};
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
+use natsfleet_core::role_link::stream_input::{
     records, Capacity, INBOX_GONE, INTEREST, PACKET_RESERVE_BYTES, PUBLISH, UNDELIVERED,
 };
-use natsfleet_core::stream_output::{push_probe, MessageWriter};
+use natsfleet_core::role_link::stream_output::{push_probe, MessageWriter};
 
 const CAPACITY: Capacity = Capacity { bytes: PACKET_RESERVE_BYTES + (1 << 20), publishes: 1000 };
 const GROUP: u32 = 9;

@@ -1,7 +1,8 @@
 //! Route pooling: the assignment of accounts to routes, and account reloads.
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions, RouteAccounts};
+use natsfleet_core::connections::{Admission, RouteAccounts};
 use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
 
 const SHARED: u32 = 0;
 const PINNED: u32 = 1;
@@ -97,7 +98,7 @@ fn message_uses_route_that_sent_interest() {
     }
     assert_eq!(server.take_lines(other), ["RMSG S a r 1", "x"]);
     assert_eq!(server.take_lines(pinned), ["RMSG a r 1", "x", "RMSG b + r q 1", "x"]);
-    server.engine.connection_lost(pinned, natsfleet_core::errors::CloseReason::ClientClosed, "");
+    server.engine.connection_lost(pinned, natsfleet_core::protocol::errors::CloseReason::ClientClosed, "");
     let client = server.client(SHARED);
     server.send(client, "PUB a 1\r\ny\r\n");
     assert_eq!(server.take_lines(other), ["RMSG S a 1", "y"]);

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions};
+use natsfleet_core::connections::{Admission, TimeoutOverrides};
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Event;
-use natsfleet_core::permissions::{Permissions, PermissionsSpec};
-use natsfleet_core::timeouts::TimeoutOverrides;
+use natsfleet_core::monitoring::Event;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
+use natsfleet_core::subjects::permissions::{Permissions, PermissionsSpec};
 
 const SECOND: u64 = 1_000_000_000;
 const CLIENT: u64 = 1;

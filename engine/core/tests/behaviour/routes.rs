@@ -1,7 +1,8 @@
 //! Two engines joined by a route. Once interest has propagated, delivery must match a single server.
 
-use natsfleet_core::conn::{Admission, ConnKind, ConnectOptions, RouteAccounts};
+use natsfleet_core::connections::{Admission, RouteAccounts};
 use natsfleet_core::engine::{Engine, Settings};
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
 use proptest::prelude::*;
 
 const CLIENTS: usize = 3;
@@ -64,7 +65,11 @@ impl Pair {
 
     fn disconnect(&mut self) {
         for server in &mut self.servers {
-            server.engine.connection_lost(server.route, natsfleet_core::errors::CloseReason::ClientClosed, "");
+            server.engine.connection_lost(
+                server.route,
+                natsfleet_core::protocol::errors::CloseReason::ClientClosed,
+                "",
+            );
             server.engine.remove_conn(server.route);
             server.route = u32::MAX;
         }
@@ -158,7 +163,7 @@ proptest! {
                     pair.send(side, 0, &format!("PUB {subject} {reply}2\r\nhi\r\n"));
                     let mut received = std::mem::take(&mut pair.received);
                     let matching = |(pattern, _): &&(&'static str, Option<&'static str>)| {
-                        natsfleet_core::subject::matches(pattern.as_bytes(), subject.as_bytes())
+                        natsfleet_core::subjects::subject::matches(pattern.as_bytes(), subject.as_bytes())
                     };
                     for ((side, client, sid), _) in subs.iter().filter(|(_, sub)| sub.1.is_none() && matching(sub)) {
                         let expected = (*side, *client, format!("{subject} {sid} {reply}2~hi~"));

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, FeedResult, Settings};
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Event;
-use natsfleet_core::permissions::{Permissions, PermissionsSpec};
+use natsfleet_core::monitoring::Event;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::ConnectOptions;
+use natsfleet_core::subjects::permissions::{Permissions, PermissionsSpec};
 
 fn admission(cid: u64) -> Admission {
     let options = ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };

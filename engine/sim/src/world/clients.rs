@@ -1,7 +1,7 @@
 //! Simulated client actions. The engine is fed and flushed as the I/O driver would do it.
 
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Event;
+use natsfleet_core::monitoring::Event;
+use natsfleet_core::protocol::errors::CloseReason;
 
 use crate::client::Client;
 use crate::operations::random_operation;
@@ -106,10 +106,10 @@ impl World {
 
     /// Flushes the connections with new output, as the I/O driver would.
     pub(super) fn flush(&mut self, input: &[u8]) -> CheckResult {
-        let mut touched = Vec::new();
+        let mut dirty = Vec::new();
         while self.engine.has_dirty() {
-            self.engine.take_dirty(&mut touched);
-            for &slot in &touched {
+            self.engine.take_dirty(&mut dirty);
+            for &slot in &dirty {
                 self.flush_slot(slot, input)?;
             }
         }

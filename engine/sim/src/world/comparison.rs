@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use natsfleet_core::errors::CloseReason;
+use natsfleet_core::protocol::errors::CloseReason;
 
 use crate::client::Subscription;
 use crate::operations::Operation;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::errors::CloseReason;
 use natsfleet_core::imports::{Imports, StreamImportSpec};
-use natsfleet_core::subject;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::subjects::subject;
 
 use crate::client::Subscription;
 use crate::model::StreamImport;

@@ -1,6 +1,6 @@
 //! Tests of the S2 framing format.
 
-use natsfleet_core::s2::{Level, Reader, S2Error, Writer};
+use natsfleet_core::transport::s2::{Level, Reader, S2Error, Writer};
 
 const S2: &[u8] = b"\xff\x06\x00\x00S2sTwO";
 const SNAPPY: &[u8] = b"\xff\x06\x00\x00sNaPpY";

@@ -1,7 +1,7 @@
 //! Compressed route traffic captured from nats-server 2.15.1: INFO, interest and messages. It covers every copy type
 //! and repeat length.
 
-use natsfleet_core::s2::{Level, Reader, Writer};
+use natsfleet_core::transport::s2::{Level, Reader, Writer};
 
 const STREAMS: [(Level, &[u8]); 3] = [
     (Level::Fast, include_bytes!("real_fast.s2")),

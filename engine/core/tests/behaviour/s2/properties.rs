@@ -1,6 +1,6 @@
 //! S2 property tests: round trips, chunking independence and malformed input.
 
-use natsfleet_core::s2::{
+use natsfleet_core::transport::s2::{
     decode_block, encode_block, Compressor, Level, Reader, S2Error, Writer, CHUNK_PLAIN_BYTES_MAX,
 };
 use proptest::collection::vec;

@@ -1,6 +1,6 @@
 //! Decoding of compressed messages: valid input, size limits and corrupt data.
 
-use natsfleet_core::websocket::{Flate, WsCodec, WsError, WsOptions, INFLATED_PAUSE_BYTES};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsError, WsOptions, INFLATED_PAUSE_BYTES};
 
 use super::peer::*;
 

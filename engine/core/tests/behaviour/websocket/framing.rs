@@ -1,6 +1,6 @@
 //! Tests of the WebSocket framing and close rules.
 
-use natsfleet_core::websocket::WsError;
+use natsfleet_core::transport::websocket::WsError;
 
 use super::peer::*;
 
@@ -8,7 +8,7 @@ fn decode_error(frames: &[Frame]) -> String {
     decode_error_with(PLAIN, frames)
 }
 
-fn decode_error_with(options: natsfleet_core::websocket::WsOptions, frames: &[Frame]) -> String {
+fn decode_error_with(options: natsfleet_core::transport::websocket::WsOptions, frames: &[Frame]) -> String {
     let output = decode_frames(options, frames);
     let error = output.error.expect("a decode error");
     let reply = sent_frames(&output.control).pop().expect("a close frame");
@@ -87,7 +87,7 @@ fn unmasked_frame_is_rejected() {
 
 #[test]
 fn no_masking_rejects_masked_frames() {
-    let options = natsfleet_core::websocket::WsOptions { masked_input: false, ..PLAIN };
+    let options = natsfleet_core::transport::websocket::WsOptions { masked_input: false, ..PLAIN };
     assert_eq!(decode_frames(options, &[Frame::binary(b"PING\r\n").unmasked()]).nats, b"PING\r\n");
     assert_eq!(
         decode_error_with(options, &[Frame::binary(b"PING\r\n")]),

@@ -1,6 +1,6 @@
 //! Encoder tests: headers, compression and browser frame size limits.
 
-use natsfleet_core::websocket::{Flate, WsCodec, WsOptions, BROWSER_FRAME_BYTES_MAX};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsOptions, BROWSER_FRAME_BYTES_MAX};
 
 use super::peer::*;
 

@@ -1,7 +1,7 @@
 //! A deliberately simple WebSocket peer, written directly from RFC 6455 and RFC 7692.
 
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress};
-use natsfleet_core::websocket::{Flate, WsCodec, WsError, WsOptions};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsError, WsOptions};
 
 pub const CONTINUATION: u8 = 0;
 pub const TEXT: u8 = 1;

@@ -1,6 +1,6 @@
 //! WebSocket property tests: round trips, chunking independence and malformed input.
 
-use natsfleet_core::websocket::{Flate, WsCodec, WsOptions};
+use natsfleet_core::transport::websocket::{Flate, WsCodec, WsOptions};
 use proptest::collection::vec;
 use proptest::prelude::*;
 

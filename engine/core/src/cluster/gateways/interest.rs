@@ -1,0 +1,160 @@
+//! Interest propagation to gateways.
+//!
+//! Interest is cluster-wide, and each server counts once. Gateways are notified only when a count changes to or from
+//! zero; queue weights are not propagated. A new inbound gateway receives the full interest of every account between
+//! start and complete commands, which puts it in interest-only mode.
+
+use crate::accounts::{Account, Accounts};
+use crate::cluster::gateways::Gateways;
+use crate::cluster::interest::{interest_key, split_interest, InterestRef};
+use crate::connections::Connections;
+use crate::subjects::reserved::THROTTLE_QUEUE;
+use crate::util::hash::BytesMap;
+
+const START: u8 = b'2';
+const COMPLETE: u8 = b'3';
+const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+
+impl Gateways {
+    /// Increments or decrements cluster-wide interest in a subject.
+    pub(crate) fn count_cluster_interest(
+        &mut self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        (account_id, subject, queue): InterestRef<'_>,
+        added: bool,
+    ) {
+        if !conns.settings().gateways || queue == Some(THROTTLE_QUEUE) {
+            return;
+        }
+        let Some(account) = accounts.get(account_id).filter(|a| !a.subject_scope(subject).is_internal()) else {
+            return;
+        };
+        let Some(counts) = self.interest.get_mut(account_id as usize) else { return };
+        let key = interest_key(subject, queue);
+        let before = counts.get(key.as_slice()).copied().unwrap_or(0);
+        let count = if added { before.saturating_add(1) } else { before.saturating_sub(1) };
+        if count == before {
+            return;
+        }
+        if count == 0 {
+            counts.remove(key.as_slice());
+        } else {
+            counts.insert(key.into(), count);
+        }
+        if (count == 0 || before == 0) && !account.name.is_empty() {
+            let mut line = Vec::new();
+            push_interest(&mut line, &account.name, subject, queue, count > 0);
+            self.send_to_inbound_gateways(conns, &line);
+        }
+    }
+
+    /// Updates cluster-wide interest if the connection in `slot` is a route.
+    pub(crate) fn count_peer_interest(
+        &mut self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        slot: u32,
+        interest: InterestRef<'_>,
+        added: bool,
+    ) {
+        if conns.get(slot).is_some_and(|conn| conn.kind.is_route()) {
+            self.count_cluster_interest(conns, accounts, interest, added);
+        }
+    }
+
+    fn send_to_inbound_gateways(&self, conns: &mut Connections, line: &[u8]) {
+        for &slot in &self.inbound {
+            conns.send(slot, line);
+        }
+    }
+
+    /// Sends all interest to an inbound gateway: queue groups first, then plain interest by account.
+    pub(super) fn send_gateway_interest(&self, conns: &mut Connections, accounts: &Accounts, slot: u32) {
+        let mut batch = Vec::new();
+        for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
+            for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
+                if queue.is_some() {
+                    push_interest(&mut batch, &account.name, subject, queue, true);
+                }
+            }
+        }
+        for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
+            push_account(&mut batch, &self.info, account, counts);
+        }
+        if !batch.is_empty() {
+            conns.send(slot, &batch);
+        }
+    }
+
+    /// Sends a new account's interest to all inbound gateways.
+    pub(crate) fn announce_account(&self, conns: &mut Connections, accounts: &Accounts, account_id: u32) {
+        let Some(account) = accounts.get(account_id).filter(|_| !self.inbound.is_empty()) else {
+            return;
+        };
+        let Some(counts) = self.interest.get(account_id as usize) else { return };
+        let mut batch = Vec::new();
+        push_account(&mut batch, &self.info, account, counts);
+        self.send_to_inbound_gateways(conns, &batch);
+    }
+}
+
+/// Encodes an account's plain interest between the start and complete commands.
+fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &BytesMap<u32>) {
+    push_command(out, info, START, &account.name);
+    for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
+        if queue.is_none() {
+            push_interest(out, &account.name, subject, None, true);
+        }
+    }
+    push_command(out, info, COMPLETE, &account.name);
+}
+
+fn push_command(out: &mut Vec<u8>, info: &[u8], command: u8, account: &[u8]) {
+    out.extend_from_slice(info);
+    out.extend_from_slice(b",\"gateway_cmd\":");
+    out.push(command);
+    out.extend_from_slice(b",\"gateway_cmd_payload\":\"");
+    push_base64(out, account);
+    out.extend_from_slice(b"\"}\r\n");
+}
+
+/// `RS+ account subject [queue 1]` or `RS- account subject [queue]`
+fn push_interest(out: &mut Vec<u8>, account: &[u8], subject: &[u8], queue: Option<&[u8]>, subscribe: bool) {
+    out.extend_from_slice(if subscribe { b"RS+ " } else { b"RS- " });
+    out.extend_from_slice(account);
+    out.push(b' ');
+    out.extend_from_slice(subject);
+    if let Some(queue) = queue {
+        out.push(b' ');
+        out.extend_from_slice(queue);
+        if subscribe {
+            out.extend_from_slice(b" 1");
+        }
+    }
+    out.extend_from_slice(b"\r\n");
+}
+
+fn push_base64(out: &mut Vec<u8>, bytes: &[u8]) {
+    for chunk in bytes.chunks(3) {
+        let number = (0..3).fold(0u32, |number, at| number << 8 | u32::from(chunk.get(at).copied().unwrap_or(0)));
+        for at in 0..4 {
+            let digit = (number >> (18 - 6 * at)) as usize % BASE64.len();
+            out.push(if at > chunk.len() { b'=' } else { BASE64.get(digit).copied().unwrap_or(b'=') });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn account_names_are_base64_encoded() {
+        for (name, text) in [("X", "WA=="), ("$G", "JEc="), ("SYS", "U1lT"), ("$SYS", "JFNZUw=="), ("", "")] {
+            let mut out = Vec::new();
+            push_base64(&mut out, name.as_bytes());
+            assert_eq!(String::from_utf8_lossy(&out), text);
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Leafnode connections, their origin clusters and loop detection subjects.
+
+mod interest;
+
+use std::collections::HashMap;
+
+use crate::accounts::Accounts;
+use crate::connections::{Connections, LeafnodeState, Subscriptions};
+use crate::util::hash::{seeded_state, BytesMap, Rng};
+
+/// Prefix of loop detection subjects.
+pub(crate) const LOOP_PREFIX: &[u8] = b"$LDS.";
+const LOOP_DIGITS: usize = 22;
+/// Limits on the number and length of interned leafnode cluster names.
+const CLUSTERS_MAX: usize = 65_536;
+const CLUSTER_BYTES_MAX: usize = 255;
+/// Origin used on routes for an unclustered leafnode.
+pub(crate) const NO_CLUSTER: &[u8] = b"_";
+
+#[derive(Debug, Default)]
+struct AccountLeafnodes {
+    /// Slots of the established leafnode connections.
+    slots: Vec<u32>,
+    /// Loop detection subject advertised to leafnodes. Receiving it back means that the topology has a loop.
+    loop_subject: Box<[u8]>,
+    /// Prefix of the `_R_.` reply subjects in this account, set when the first one is allocated.
+    service_reply_prefix: Option<Box<[u8]>>,
+}
+
+/// The established leafnode connections and the names of their clusters.
+#[derive(Debug, Default)]
+pub(crate) struct Leafnodes {
+    by_account: Vec<AccountLeafnodes>,
+    /// Number of connections in all accounts.
+    count: u32,
+    /// Cluster IDs by name. IDs start at 1; `cluster_names` is the reverse mapping.
+    clusters: HashMap<Box<[u8]>, u32>,
+    cluster_names: Vec<Box<[u8]>>,
+}
+
+impl Leafnodes {
+    /// Extends the per-account state. Call once for each new account, in ID order.
+    pub(crate) fn add_account(&mut self) {
+        self.by_account.push(AccountLeafnodes::default());
+    }
+
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    pub(crate) fn slots(&self) -> impl Iterator<Item = &u32> {
+        self.by_account.iter().flat_map(|account| &account.slots)
+    }
+
+    pub(crate) fn in_account(&self, account_id: u32) -> &[u32] {
+        self.by_account.get(account_id as usize).map_or(&[], |account| &account.slots)
+    }
+
+    pub(crate) fn is_loop_subject(&self, account_id: u32, subject: &[u8]) -> bool {
+        self.by_account.get(account_id as usize).is_some_and(|account| *account.loop_subject == *subject)
+    }
+
+    pub(crate) fn set_service_reply_prefix(&mut self, account_id: u32, prefix: &[u8]) {
+        if let Some(account) = self.by_account.get_mut(account_id as usize) {
+            account.service_reply_prefix = Some(prefix.into());
+        }
+    }
+
+    /// Returns the name of a cluster, or `None` for ID 0.
+    #[inline]
+    pub(crate) fn cluster_name(&self, cluster_id: u32) -> Option<&[u8]> {
+        self.cluster_names.get((cluster_id as usize).checked_sub(1)?).map(|name| &**name)
+    }
+
+    /// Registers an authenticated leafnode connection and sends it the account's interest.
+    pub(crate) fn attach(
+        &mut self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        subs: &Subscriptions,
+        rng: &mut Rng,
+        slot: u32,
+    ) {
+        self.detach(conns, slot);
+        let Some(conn) = conns.get(slot) else { return };
+        let (account_id, cluster) = (conn.admission.account, conn.admission.leaf.cluster.clone());
+        let cluster = self.intern_cluster(&cluster);
+        let seed = rng.next_u64();
+        let digits: Vec<u8> = (0..LOOP_DIGITS).map(|_| base62_digit(rng.below(62))).collect();
+        let Some(account) = self.by_account.get_mut(account_id as usize) else { return };
+        account.slots.push(slot);
+        if account.loop_subject.is_empty() {
+            account.loop_subject = [LOOP_PREFIX, &digits].concat().into();
+        }
+        self.count += 1;
+        let Some(conn) = conns.get_mut(slot) else { return };
+        conn.leaf = Some(Box::new(LeafnodeState { cluster, advertised: BytesMap::with_hasher(seeded_state(seed)) }));
+        let info = std::mem::take(&mut conn.admission.first_pong_info);
+        if !info.is_empty() {
+            conns.send(slot, &info);
+        }
+        self.resync(conns, accounts, subs, rng, slot);
+    }
+
+    /// Stops sending interest updates to a leafnode connection.
+    pub(crate) fn detach(&mut self, conns: &Connections, slot: u32) {
+        let Some(account_id) = conns.get(slot).map(|conn| conn.admission.account) else { return };
+        let Some(account) = self.by_account.get_mut(account_id as usize) else { return };
+        let before = account.slots.len();
+        account.slots.retain(|&leaf| leaf != slot);
+        if account.slots.len() < before {
+            self.count = self.count.saturating_sub(1);
+        }
+    }
+
+    /// Returns the ID of a cluster name, or 0 if it is empty. Names are never freed, so those over the length or count
+    /// limit also map to 0 and their leafnodes are treated as unclustered.
+    fn intern_cluster(&mut self, name: &[u8]) -> u32 {
+        if name.is_empty() {
+            return 0;
+        }
+        if let Some(&id) = self.clusters.get(name) {
+            return id;
+        }
+        if name.len() > CLUSTER_BYTES_MAX || self.clusters.len() >= CLUSTERS_MAX {
+            return 0;
+        }
+        let id = self.clusters.len() as u32 + 1;
+        self.clusters.insert(name.into(), id);
+        self.cluster_names.push(name.into());
+        id
+    }
+
+    /// Returns the cluster ID for an origin argument: `None` if it is absent, 0 for an unclustered leafnode.
+    #[inline]
+    pub(crate) fn intern_origin(&mut self, name: &[u8]) -> Option<u32> {
+        match name {
+            b"" => None,
+            NO_CLUSTER => Some(0),
+            _ => Some(self.intern_cluster(name)),
+        }
+    }
+}
+
+fn base62_digit(value: u32) -> u8 {
+    let value = value as u8;
+    match value {
+        0..=9 => b'0' + value,
+        10..=35 => b'A' + value - 10,
+        _ => b'a' + (value - 36).min(25),
+    }
+}

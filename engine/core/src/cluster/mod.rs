@@ -1,0 +1,12 @@
+//! Connections to other servers and the interest advertised to them.
+
+mod gateways;
+mod interest;
+mod leafnodes;
+mod route_permissions;
+mod routes;
+
+pub(crate) use gateways::Gateways;
+pub(crate) use interest::{propagates_to_exporters, InterestOwner, InterestRef};
+pub(crate) use leafnodes::{Leafnodes, LOOP_PREFIX};
+pub(crate) use routes::{InterestSource, Routes};

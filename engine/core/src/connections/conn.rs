@@ -1,0 +1,233 @@
+//! Per-connection state: identity, limits, permissions and pending output.
+
+use crate::connections::admission::{Admission, RouteAccounts};
+use crate::connections::gateway_state::GatewayState;
+use crate::connections::last_match::LastMatch;
+use crate::monitoring::{AcceptInfo, ConnView, Traffic};
+use crate::protocol::client::Publish;
+use crate::protocol::errors::CloseReason;
+use crate::protocol::server::Dialect;
+use crate::protocol::{ConnKind, Message, ReplyMap};
+use crate::subjects::permissions::ReplyGrants;
+use crate::transport::outbuf::OutBuf;
+use crate::transport::write_deadline::WriteBatch;
+use crate::util::hash::{seeded_state, BytesMap};
+
+/// State of an established leafnode connection.
+#[derive(Debug)]
+pub(crate) struct LeafnodeState {
+    /// ID of the remote cluster; 0 if unclustered.
+    pub cluster: u32,
+    /// Interest counts advertised to the peer, keyed by `subject` or `subject queue`.
+    pub advertised: BytesMap<u32>,
+}
+
+/// State of one connection.
+#[derive(Debug)]
+pub struct Conn {
+    pub(crate) kind: ConnKind,
+    pub(crate) admission: Admission,
+    pub(crate) out: OutBuf,
+    pub(crate) subs: BytesMap<u32>,
+    /// Remote interest in accounts that are not yet known locally, with queue weights.
+    pub(crate) deferred_interest: BytesMap<u32>,
+    pub(crate) last_match: LastMatch,
+    pub(crate) reply_grants: Option<Box<ReplyGrants>>,
+    /// Set once a leafnode connection is established.
+    pub(crate) leaf: Option<Box<LeafnodeState>>,
+    /// Set on gateway connections.
+    pub(crate) gateway: Option<Box<GatewayState>>,
+    /// Maps reply subjects delivered to this connection back to their `_GR_.` form.
+    pub(crate) gateway_replies: Option<Box<ReplyMap>>,
+    pub(crate) traffic: Traffic,
+    /// Number of times this publisher was stalled by a slow subscriber.
+    pub(super) stalls: u64,
+    pub(crate) accept_info: Option<Box<AcceptInfo>>,
+    pub(crate) closing: Option<CloseReason>,
+    /// Input is paused until the control plane responds, for example to a CONNECT.
+    pub(crate) paused: bool,
+    pub(super) dirty: bool,
+    pub(crate) first_ping_seen: bool,
+    pub(crate) pings_out: u32,
+    pub(crate) ping_sent_ns: u64,
+    pub(crate) rtt_ns: u64,
+    pub(super) rtt_at_ns: u64,
+    pub(crate) opened_ns: u64,
+    pub(crate) last_in_ns: u64,
+    pub(super) timers_started: bool,
+    pub(super) ping_due_ns: u64,
+    pub(super) connect_due_ns: u64,
+    pub(super) timer_ns: u64,
+    /// Output bytes currently handed to a writer.
+    pub(crate) in_flight: usize,
+    /// Output bytes buffered in the transport layers (TLS, WebSocket, compression).
+    pub(super) transport_pending: usize,
+    /// Memory held by output that the socket did not accept in the last flush.
+    pub(super) backlog_memory: usize,
+    pub(crate) backlog_pending: usize,
+    pub(super) batch: WriteBatch,
+    /// Retry the write even if the socket is not reported writable. Set after a missed write deadline.
+    pub(super) retry_write: bool,
+    /// The client has made a wildcard subscription that overlaps its deny list. As in nats-server, consumer deliveries
+    /// are checked against that list from then on.
+    pub(crate) filters_deliveries: bool,
+}
+
+impl Conn {
+    /// Whether this is either end of the link between a router and its jetstream_node.
+    pub fn is_jetstream_link(&self) -> bool {
+        matches!(self.kind, ConnKind::JetStream | ConnKind::Router)
+    }
+
+    pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {
+        Self {
+            kind: admission.kind,
+            admission,
+            out: OutBuf::default(),
+            subs: BytesMap::with_hasher(seeded_state(seed)),
+            deferred_interest: BytesMap::with_hasher(seeded_state(seed)),
+            last_match: LastMatch::default(),
+            reply_grants: None,
+            leaf: None,
+            gateway: None,
+            gateway_replies: None,
+            traffic: Traffic::default(),
+            stalls: 0,
+            accept_info: None,
+            closing: None,
+            paused: false,
+            dirty: false,
+            first_ping_seen: false,
+            pings_out: 0,
+            ping_sent_ns: 0,
+            rtt_ns: 0,
+            rtt_at_ns: 0,
+            opened_ns: now_ns,
+            last_in_ns: now_ns,
+            timers_started: false,
+            ping_due_ns: 0,
+            connect_due_ns: 0,
+            timer_ns: 0,
+            in_flight: 0,
+            transport_pending: 0,
+            backlog_memory: 0,
+            backlog_pending: 0,
+            batch: WriteBatch::default(),
+            retry_write: false,
+            filters_deliveries: false,
+        }
+    }
+
+    /// Returns true if this route carries the account.
+    pub(crate) fn carries(&self, account: u32, pool_index: Option<u32>) -> bool {
+        match self.admission.route_accounts {
+            RouteAccounts::All => true,
+            RouteAccounts::Pooled(index) => pool_index == Some(index),
+            RouteAccounts::Pinned => self.admission.account == account,
+        }
+    }
+
+    /// Returns true if protocol lines include the account name.
+    pub(crate) fn sends_account_name(&self) -> bool {
+        self.admission.route_accounts != RouteAccounts::Pinned
+    }
+
+    pub(crate) fn dialect(&self) -> Dialect {
+        match self.kind {
+            kind if kind.is_leaf() => Dialect::Leaf,
+            kind if kind.is_gateway() => Dialect::Gateway,
+            kind if kind.is_role_link() => Dialect::RoleLink,
+            _ if self.sends_account_name() => Dialect::Route,
+            _ => Dialect::PinnedRoute,
+        }
+    }
+
+    /// Returns the ID of a leafnode's cluster, or 0 if there is none.
+    pub(crate) fn cluster(&self) -> u32 {
+        self.leaf.as_ref().map_or(0, |leaf| leaf.cluster)
+    }
+
+    /// Returns true once CONNECT has been accepted, or if none is required.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.admission.auth_timeout_ns.is_none()
+    }
+
+    /// Returns the close reason if the connection is closing.
+    pub fn closing(&self) -> Option<CloseReason> {
+        self.closing
+    }
+
+    /// Returns true while input processing is paused.
+    pub fn paused(&self) -> bool {
+        self.paused
+    }
+
+    /// Returns the pending output, excluding any handed to a writer.
+    pub fn out(&self) -> &OutBuf {
+        &self.out
+    }
+
+    /// Returns true once the peer has sent any data.
+    pub fn has_received_data(&self) -> bool {
+        self.last_in_ns != self.opened_ns
+    }
+
+    /// Returns the number of messages received from the peer.
+    pub fn messages(&self) -> u64 {
+        self.traffic.in_msgs
+    }
+
+    /// Returns the last measured RTT, or 0 if there is none.
+    pub fn rtt_ns(&self) -> u64 {
+        self.rtt_ns
+    }
+
+    /// Returns the number of unwritten bytes, including those handed to a writer.
+    #[inline]
+    pub fn pending(&self) -> usize {
+        self.out.pending() + self.in_flight
+    }
+}
+
+impl<'a> Message<'a> {
+    /// Builds a message from a client publish, leaving `sizes` and `tail` empty.
+    #[inline]
+    pub(crate) fn from_publish(slot: u32, conn: &Conn, p: &Publish<'a>, subject: &'a [u8], now_ns: u64) -> Self {
+        Self {
+            from: slot,
+            from_cid: conn.admission.cid,
+            from_kind: conn.kind,
+            cluster: 0,
+            queue_filter: None,
+            is_stream_output: false,
+            echo: conn.admission.options.echo,
+            account: conn.admission.account,
+            subject,
+            reply: p.reply,
+            gateway_reply: &[],
+            reply_prefix: &[],
+            header_bytes: p.header_bytes,
+            sizes: &[],
+            body: p.body,
+            tail: &[],
+            borrow_at: None,
+            now_ns,
+        }
+    }
+}
+
+pub(crate) fn to_view(conn: &Conn) -> ConnView {
+    ConnView {
+        cid: conn.admission.cid,
+        account: conn.is_authenticated().then_some(conn.admission.account),
+        traffic: conn.traffic,
+        stalls: conn.stalls,
+        subs: conn.subs.len(),
+        pending: conn.pending(),
+        opened_ns: conn.opened_ns,
+        last_in_ns: conn.last_in_ns,
+        rtt_ns: conn.rtt_ns,
+        metadata: conn.admission.metadata.clone(),
+        accept_info: conn.accept_info.clone(),
+    }
+}

@@ -1,0 +1,74 @@
+//! Checks a client's publishes and reports permissions violations.
+
+use crate::connections::Connections;
+use crate::monitoring::{Event, Violation};
+use crate::protocol::{errors, ConnKind};
+use crate::subjects::reserved::CLUSTER_PREFIX;
+
+impl Connections {
+    /// Checks publish permissions and reserved subjects. On failure, sends `-ERR` and returns false.
+    #[inline]
+    pub(crate) fn check_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
+        let Some(conn) = self.slots.get_mut(slot) else { return false };
+        let reserved = conn.kind != ConnKind::Link && is_reserved(subject, conn.admission.system);
+        let permitted = conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject));
+        if !reserved && permitted {
+            return true;
+        }
+        if !reserved && conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64)) {
+            return true;
+        }
+        self.reject_publish(slot, Violation::Publish, subject);
+        false
+    }
+
+    pub(crate) fn reject_publish(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
+        let mut text = Vec::new();
+        match kind {
+            Violation::Reply => errors::push_permissions_violation_for_reply(&mut text, subject),
+            _ => errors::push_permissions_violation_for_publish(&mut text, subject),
+        }
+        self.send_err(slot, &text);
+        if let Some(conn) = self.slots.get(slot) {
+            let cid = conn.admission.cid;
+            self.events.push(Event::Violation {
+                cid,
+                kind,
+                subject: subject.into(),
+                queue: Box::default(),
+                sid: Box::default(),
+            });
+        }
+    }
+
+    pub(crate) fn reject_subscription(&mut self, slot: u32, request: (&[u8], Option<&[u8]>, &[u8]), text: &[u8]) {
+        let (subject, queue, sid) = request;
+        self.send_err(slot, text);
+        let Some(conn) = self.slots.get(slot) else { return };
+        self.events.push(Event::Violation {
+            cid: conn.admission.cid,
+            kind: Violation::Subscribe,
+            subject: subject.into(),
+            queue: queue.unwrap_or(&[]).into(),
+            sid: sid.into(),
+        });
+    }
+}
+
+/// Returns true for subjects that clients may not publish to, regardless of their permissions.
+pub fn is_reserved(subject: &[u8], system: bool) -> bool {
+    match subject.first() {
+        Some(b'_') => subject.len() > 5 && subject.starts_with(b"_GR_."),
+        Some(b'$') => subject.starts_with(if system { CLUSTER_PREFIX } else { b"$NRG." }),
+        _ => false,
+    }
+}
+
+/// Returns true for reply subjects that clients may not use.
+pub(crate) fn is_reserved_reply(reply: &[u8]) -> bool {
+    match reply.first() {
+        Some(b'_') => reply.starts_with(b"_R_.") || reply.starts_with(b"_GR_."),
+        Some(b'$') => reply.starts_with(b"$JS.ACK."),
+        _ => false,
+    }
+}

@@ -1,0 +1,159 @@
+//! Local subscriptions and remote interest.
+
+use crate::accounts::{Account, Accounts};
+use crate::connections::conn::Conn;
+use crate::connections::Connections;
+use crate::monitoring::SubView;
+use crate::subjects::subject;
+use crate::subjects::sublist::Position;
+use crate::util::slab::Slab;
+
+/// A subscription.
+#[derive(Debug)]
+pub struct Sub {
+    pub(crate) conn: u32,
+    pub(crate) account: u32,
+    pub(crate) delivered: u64,
+    /// Auto-unsubscribe limit; 0 means none.
+    pub(crate) max: u64,
+    /// 0 for a local subscription. For remote interest, the number of members that it represents.
+    pub(crate) weight: u32,
+    /// For interest that a route relays from a leafnode, the origin cluster ID (0 if unclustered).
+    pub(crate) origin: Option<u32>,
+    /// No longer advertised, but still receives messages that are in flight.
+    pub(crate) draining: bool,
+    /// Creation time; 0 if not tracked.
+    pub(crate) created_ns: u64,
+    /// Each message must be checked against the user's deny list.
+    pub(crate) filtered: bool,
+    pub(crate) position: Position,
+    pub(crate) subject: Box<[u8]>,
+    pub(crate) queue: Option<Box<[u8]>>,
+    pub(crate) sid: Box<[u8]>,
+}
+
+/// All subscriptions by ID. Keeps each one in step with its connection's sid table and its account's sublist.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions {
+    by_id: Slab<Sub>,
+    /// Subscriptions that reached their auto-unsubscribe limit during the current message.
+    exhausted: Vec<u32>,
+}
+
+impl Subscriptions {
+    #[inline]
+    pub(crate) fn get(&self, id: u32) -> Option<&Sub> {
+        self.by_id.get(id)
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, id: u32) -> Option<&mut Sub> {
+        self.by_id.get_mut(id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, &Sub)> {
+        self.by_id.iter()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Adds the subscription that `build` creates for its position in the sublist.
+    pub(crate) fn insert(
+        &mut self,
+        conn: &mut Conn,
+        account: &mut Account,
+        subject: &[u8],
+        build: impl FnOnce(Position) -> Sub,
+    ) {
+        let position = account.sublist.insert(subject, 0);
+        let sub = build(position);
+        let sid = sub.sid.clone();
+        let id = self.by_id.insert(sub);
+        // Replace the placeholder now that the subscription ID is known.
+        account.sublist.set(position, id);
+        conn.subs.insert(sid, id);
+    }
+
+    /// Returns a subscription, and the list to add it to when it reaches its auto-unsubscribe limit.
+    #[inline]
+    pub(crate) fn for_delivery(&mut self, id: u32) -> Option<(&mut Sub, &mut Vec<u32>)> {
+        Some((self.by_id.get_mut(id)?, &mut self.exhausted))
+    }
+
+    #[inline]
+    pub(crate) fn pop_exhausted(&mut self) -> Option<u32> {
+        self.exhausted.pop()
+    }
+
+    fn sub_view(&self, conns: &Connections, sub: &Sub) -> SubView {
+        SubView {
+            cid: conns.get(sub.conn).map_or(0, |conn| conn.admission.cid),
+            account: sub.account,
+            subject: sub.subject.clone(),
+            queue: sub.queue.clone().unwrap_or_default(),
+            sid: sub.sid.clone(),
+            delivered: sub.delivered,
+            max: sub.max,
+        }
+    }
+
+    /// Returns up to `limit` of a connection's subscriptions, in no particular order.
+    pub(crate) fn sub_views_of(&self, conns: &Connections, slot: u32, limit: usize) -> Vec<SubView> {
+        let Some(conn) = conns.get(slot) else { return Vec::new() };
+        conn.subs.values().take(limit).filter_map(|&id| self.get(id)).map(|sub| self.sub_view(conns, sub)).collect()
+    }
+
+    pub(crate) fn subjects(&self, conns: &Connections, slot: u32) -> Vec<u8> {
+        let Some(conn) = conns.get(slot) else { return Vec::new() };
+        let mut entries: Vec<(usize, &[u8], &[u8])> = Vec::with_capacity(conn.subs.len());
+        let subs = conn.subs.iter().filter_map(|(sid, &sub)| Some((sid, self.get(sub)?)));
+        entries.extend(subs.map(|(sid, sub)| (sid.len(), &**sid, &*sub.subject)));
+        entries.sort_unstable();
+        let mut text = Vec::with_capacity(entries.iter().map(|(_, _, subject)| subject.len() + 1).sum());
+        for (_, _, subject) in entries {
+            text.extend_from_slice(subject);
+            text.push(b' ');
+        }
+        text.pop();
+        text
+    }
+
+    /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,
+    /// includes only those that match that subject.
+    pub(crate) fn sub_page(
+        &self,
+        conns: &Connections,
+        account: Option<u32>,
+        test: Option<&[u8]>,
+        offset: usize,
+        limit: usize,
+    ) -> (usize, Vec<SubView>) {
+        let is_selected = |sub: &&Sub| {
+            sub.weight == 0
+                && account.is_none_or(|id| id == sub.account)
+                && test.is_none_or(|subject| subject::matches(&sub.subject, subject))
+        };
+        let all = || self.iter().map(|(_, sub)| sub).filter(is_selected);
+        let page = all().skip(offset).take(limit).map(|sub| self.sub_view(conns, sub)).collect();
+        (all().count(), page)
+    }
+
+    pub(crate) fn remove(&mut self, conns: &mut Connections, accounts: &mut Accounts, sub_id: u32) -> Option<Sub> {
+        let sub = self.by_id.remove(sub_id)?;
+        if let Some(conn) = conns.get_mut(sub.conn) {
+            conn.subs.remove(&sub.sid);
+        }
+        if conns.settings().trace {
+            conns.trace_sub_removed(&sub);
+        }
+        let account = accounts.get_mut(sub.account)?;
+        if let Some(moved) = account.sublist.remove(&sub.subject, sub.position) {
+            if let Some(moved) = self.get_mut(moved) {
+                moved.position = sub.position;
+            }
+        }
+        Some(sub)
+    }
+}

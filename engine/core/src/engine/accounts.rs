@@ -1,0 +1,78 @@
+//! Installs accounts, mappings and imports.
+
+use std::sync::Arc;
+
+use crate::engine::Engine;
+use crate::imports::Imports;
+use crate::subjects::mapping::Mappings;
+
+impl Engine {
+    /// Creates any missing accounts up to ID `account` and replaces that account's mappings.
+    pub fn install_account(&mut self, account: u32, mappings: Option<Arc<Mappings>>) {
+        while self.accounts.len() <= account as usize {
+            let seed = self.accounts.add(self.conns.settings().match_cache);
+            self.routes.add_account(seed);
+            self.gateways.add_account(seed);
+            self.leafnodes.add_account();
+        }
+        if let Some(entry) = self.accounts.get_mut(account) {
+            entry.mappings = mappings.filter(|m| !m.is_empty());
+            // A connection's last match bypasses mappings, so it must be invalidated too.
+            entry.match_cache.reset();
+            self.leafnodes.resync_account(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, account);
+            self.jetstream.recheck_all_watches();
+        }
+    }
+
+    /// Atomically replaces the imports of the given accounts, installing any unknown accounts.
+    pub fn install_imports(&mut self, changes: Vec<(u32, Arc<Imports>)>) {
+        let exporters = changes.iter().flat_map(|(_, imports)| imports.exporters());
+        let max_id = exporters.chain(changes.iter().map(|(account, _)| *account)).max();
+        if let Some(last) = max_id.filter(|&last| last as usize >= self.accounts.len()) {
+            self.install_account(last, None);
+        }
+        let changed: Vec<u32> =
+            changes.iter().map(|(account, _)| *account).filter(|_| self.conns.settings().routes).collect();
+        for &account in &changed {
+            self.recount_imported_interest(account, false);
+        }
+        for (account, _) in &changes {
+            self.accounts.remove_imports(*account);
+        }
+        for (account, imports) in changes {
+            self.services.retain_imports(account, |via| imports.has_service(via));
+            if !imports.is_empty() {
+                self.accounts.add_imports(&mut self.rng, account, imports);
+            }
+        }
+        for account in changed {
+            self.recount_imported_interest(account, true);
+        }
+        self.leafnodes.resync_all(&mut self.conns, &self.accounts, &self.subs, &mut self.rng);
+        self.jetstream.recheck_all_watches();
+    }
+
+    /// Sets an account's name and route pool index, installing the account if necessary. A `pool_index` of `None` pins
+    /// it to a dedicated route. Control plane subscriptions are advertised only if `system` is set.
+    ///
+    /// Call before the account's first subscription and whenever its pool index changes.
+    pub fn register_account(&mut self, account_id: u32, name: &[u8], system: bool, pool_index: Option<u32>) {
+        if account_id as usize >= self.accounts.len() {
+            self.install_account(account_id, None);
+        }
+        let mut before = self.routes.for_account(&self.conns, &self.accounts, account_id);
+        if self.accounts.register(account_id, name, system, pool_index) {
+            before.clear();
+            self.gateways.announce_account(&mut self.conns, &self.accounts, account_id);
+            self.apply_deferred_interest(name);
+            self.jetstream.recheck_all_watches();
+        }
+        let after = self.routes.for_account(&self.conns, &self.accounts, account_id);
+        for &peer in before.iter().filter(|peer| !after.contains(peer)) {
+            self.routes.advertise_account(&mut self.conns, &self.accounts, &self.leafnodes, peer, account_id, false);
+        }
+        for &peer in after.iter().filter(|peer| !before.contains(peer)) {
+            self.routes.advertise_account(&mut self.conns, &self.accounts, &self.leafnodes, peer, account_id, true);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Inbound traffic on leafnode connections.
+//!
+//! A leafnode connection is bound to one account. Its interest is stored in the account's sublist, and its messages go
+//! through mappings and imports like a client's. Only the queue groups listed in a message receive it.
+//!
+//! Publish permissions govern inbound messages and subscribe permissions govern outbound ones. A leafnode that violates
+//! them is closed; a denied message from a hub is only dropped.
+
+use crate::cluster::LOOP_PREFIX;
+use crate::engine::Engine;
+use crate::monitoring::{Event, Violation};
+use crate::protocol::errors::CloseReason;
+use crate::protocol::server::RoutedMessage;
+use crate::protocol::{errors, push_tail, ConnKind, Message};
+use crate::subjects::mapping::Mapped;
+use crate::subjects::reserved::{is_api, may_be_stream_output};
+use crate::subjects::subject;
+use crate::transport::outbuf::BORROW_MIN;
+
+/// Prefixes exempt from subscribe permissions.
+const EXEMPT_SUB_PREFIXES: [&[u8]; 3] = [LOOP_PREFIX, b"_GR_.", b"$GR."];
+/// Prefixes exempt from publish permissions.
+const EXEMPT_PUB_PREFIXES: [&[u8]; 2] = [b"_R_.", b"$JS.ACK."];
+
+impl Engine {
+    /// Checks a leafnode subscription for loops and permissions. On failure, closes the connection and returns false.
+    pub(super) fn check_leafnode_sub(&mut self, slot: u32, account_id: u32, subject: &[u8]) -> bool {
+        let Some(conn) = self.conns.get(slot) else { return false };
+        let Some(account) = self.accounts.get(account_id) else { return false };
+        if self.leafnodes.is_loop_subject(account_id, subject) {
+            let text = [b"Loop detected for leafnode account=\"", &*account.name, b"\". "].concat();
+            let text = String::from_utf8_lossy(&text).into_owned() + "Delaying attempt to reconnect for 30s";
+            self.close_now(slot, CloseReason::ProtocolViolation, Some(&text), &text);
+            return false;
+        }
+        let checked = conn.kind == ConnKind::LeafSpoke
+            && !subject::has_wildcard(subject)
+            && !EXEMPT_SUB_PREFIXES.iter().any(|prefix| subject.starts_with(prefix));
+        let permitted =
+            conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_subscribe(subject, None));
+        if checked && !permitted {
+            let mut text = Vec::new();
+            errors::push_permissions_violation_for_subscription(&mut text, subject);
+            self.close_for_violation(slot, Violation::Subscribe, subject, &text);
+            return false;
+        }
+        true
+    }
+
+    fn close_for_violation(&mut self, slot: u32, kind: Violation, subject: &[u8], text: &[u8]) {
+        if let Some(conn) = self.conns.get(slot) {
+            let cid = conn.admission.cid;
+            self.conns.emit(Event::Violation {
+                cid,
+                kind,
+                subject: subject.into(),
+                queue: Box::default(),
+                sid: Box::default(),
+            });
+        }
+        let text = String::from_utf8_lossy(text).into_owned();
+        self.close_now(slot, CloseReason::ProtocolViolation, Some(&text), "");
+    }
+
+    /// Checks publish permissions. A violation closes the connection unless the peer is a hub.
+    fn check_leafnode_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
+        let Some(conn) = self.conns.get_mut(slot) else { return false };
+        let permitted = conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject))
+            || EXEMPT_PUB_PREFIXES.iter().any(|prefix| subject.starts_with(prefix))
+            || conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64));
+        if !permitted && conn.kind == ConnKind::LeafSpoke {
+            let mut text = Vec::new();
+            errors::push_permissions_violation_for_publish(&mut text, subject);
+            self.close_for_violation(slot, Violation::Publish, subject, &text);
+        }
+        permitted
+    }
+
+    /// Publishes a message received from a leafnode or hub.
+    pub(super) fn publish_from_leafnode(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let bytes = p.body.len() as u64;
+        conn.traffic.in_msgs += 1;
+        conn.traffic.in_bytes += bytes;
+        let (account_id, from_cid, from_kind, cluster) =
+            (conn.admission.account, conn.admission.cid, conn.kind, conn.cluster());
+        self.conns.count_received_from_server(1, bytes);
+        let Some(account) = self.accounts.get_mut(account_id) else { return };
+        account.traffic.in_msgs += 1;
+        account.traffic.in_bytes += bytes;
+        let mappings = account.mappings.clone().filter(|mappings| mappings.matches(p.subject));
+        if !self.check_leafnode_publish(slot, p.subject, now_ns) {
+            return;
+        }
+        let mut mapped = Vec::new();
+        let (roll, rng) = (self.rng.below(100), &mut self.rng);
+        let subject = match mappings.map(|m| m.apply(p.subject, roll, &mut |bound| rng.below(bound), &mut mapped)) {
+            Some(Mapped::Dropped) => return,
+            Some(Mapped::Rewritten) => &mapped,
+            Some(Mapped::Unchanged) | None => p.subject,
+        };
+        if !subject::has_no_empty_token(subject) {
+            return;
+        }
+        let mut scratch = Vec::new();
+        let tail = p.tail.unwrap_or_else(|| {
+            push_tail(&mut scratch, p.reply, p.sizes, p.body);
+            &scratch
+        });
+        let message = Message {
+            from: slot,
+            from_cid,
+            from_kind,
+            cluster,
+            // The sender's queue group list does not apply to a mapped subject.
+            queue_filter: if mapped.is_empty() { Some(p.queues) } else { None },
+            // The sender keeps stream output off API subjects, but local mappings and imports could still rewrite it to
+            // one.
+            is_stream_output: may_be_stream_output(p.reply) && !is_api(p.subject),
+            echo: false,
+            account: account_id,
+            subject,
+            reply: p.reply,
+            gateway_reply: &[],
+            reply_prefix: &[],
+            header_bytes: p.header_bytes,
+            sizes: p.sizes,
+            body: p.body,
+            tail,
+            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
+            now_ns,
+        };
+        let matched = self.match_subject(account_id, subject);
+        self.deliver_with_imports(&message, matched);
+    }
+}

@@ -1,0 +1,115 @@
+//! The engine: the connections, accounts and subscriptions of one forwarding thread.
+//!
+//! ```text
+//! open ── feed ── feed ── … ── close              connection lifecycle, driven by the caller
+//!           │
+//!           └─ take_dirty() / out() / flushed()   pending output
+//!           └─ events()                           events for the control plane
+//! ```
+//!
+//! [`Engine`] sequences the operations that span several parts. Each part owns its state and receives the other parts
+//! that it needs as arguments.
+//!
+//! Invariants: a subscription is in exactly one `Sublist`; a closing connection has no subscriptions; output that
+//! borrows from an input buffer is detached before that buffer is reused.
+
+mod accounts;
+mod client_input;
+mod connections;
+mod gateways;
+mod jetstream_link;
+mod leafnodes;
+mod local_interest;
+mod matching;
+mod monitoring;
+mod output;
+mod publish;
+mod remote_interest;
+mod server_input;
+mod service_imports;
+mod streams;
+mod subscribe;
+mod timers;
+
+use crate::accounts::Accounts;
+use crate::cluster::{Gateways, Leafnodes, Routes};
+use crate::connections::{Connections, Subscriptions};
+use crate::monitoring::EventQueue;
+use crate::role_link::{JetStreamLink, RouterLink};
+use crate::routing::{BatchPublisher, MessageTrace, ServiceRequests};
+pub use crate::settings::Settings;
+use crate::util::hash::Rng;
+
+pub use client_input::FeedResult;
+
+/// The sans-IO state machine that parses input, routes messages and queues output.
+#[derive(Debug)]
+pub struct Engine {
+    conns: Connections,
+    accounts: Accounts,
+    subs: Subscriptions,
+    routes: Routes,
+    gateways: Gateways,
+    leafnodes: Leafnodes,
+    services: ServiceRequests,
+    /// Role link state, used in a router.
+    jetstream: JetStreamLink,
+    /// Role link state, used in a jetstream_node.
+    router: RouterLink,
+    batch: BatchPublisher,
+    rng: Rng,
+    /// Trace of the current message, if it requested one.
+    tracing: Option<Box<MessageTrace>>,
+    /// Reused to normalize the tail of a publish.
+    scratch: Vec<u8>,
+    /// Reused for the control line of a consumer delivery.
+    line: Vec<u8>,
+}
+
+impl Engine {
+    /// Creates an engine with no accounts or connections. Outside simulations, `seed` must be unpredictable.
+    pub fn new(settings: Settings, seed: u64) -> Self {
+        Self {
+            conns: Connections::new(settings, seed),
+            accounts: Accounts::new(seed),
+            subs: Subscriptions::default(),
+            routes: Routes::default(),
+            gateways: Gateways::default(),
+            leafnodes: Leafnodes::default(),
+            services: ServiceRequests::new(seed),
+            jetstream: JetStreamLink::default(),
+            router: RouterLink::default(),
+            batch: BatchPublisher::default(),
+            rng: Rng::new(seed),
+            tracing: None,
+            scratch: Vec::new(),
+            line: Vec::new(),
+        }
+    }
+
+    /// Replaces the settings.
+    pub fn set_settings(&mut self, settings: Settings) {
+        self.conns.set_settings(settings)
+    }
+
+    /// Returns the current settings.
+    pub fn settings(&self) -> &Settings {
+        self.conns.settings()
+    }
+
+    /// Returns the queue of events for the control plane.
+    pub fn events(&mut self) -> &mut EventQueue {
+        self.conns.events()
+    }
+
+    /// Runs work deferred during delivery: auto-unsubscribes, slow consumer closes and interest watches.
+    fn run_deferred(&mut self) {
+        while let Some(sub) = self.subs.pop_exhausted() {
+            self.remove_sub(sub);
+        }
+        while let Some((slot, reason)) = self.conns.pop_pending_close() {
+            self.close_slow_consumer(slot, reason);
+        }
+        self.check_watches();
+    }
+}

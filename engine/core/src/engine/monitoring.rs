@@ -1,0 +1,161 @@
+//! Queries for monitoring and the control plane.
+
+use std::collections::BTreeMap;
+
+use crate::connections::to_view;
+use crate::engine::Engine;
+use crate::monitoring::{
+    AccountView, ConnView, GatewayAccountView, PendingRequestView, PublishOutcome, SubView, Totals,
+};
+
+/// Number of possible rolls for a weighted mapping.
+const ROLLS: u32 = 100;
+
+impl Engine {
+    /// Returns the engine-wide counters.
+    pub fn totals(&self) -> Totals {
+        Totals { subs: self.subs.len() as u64, ..self.conns.totals() }
+    }
+
+    /// Returns the possible outcomes of a client publish. With `from_route`, the message is neither mapped nor
+    /// forwarded to other routes.
+    pub fn explain_publish(&mut self, account: u32, subject: &[u8], from_route: bool) -> Vec<PublishOutcome> {
+        let mut subjects: Vec<(Option<Vec<u8>>, u32)> = Vec::new();
+        for roll in 0..ROLLS {
+            let found =
+                if from_route { Some(subject.to_vec()) } else { self.accounts.map_with_roll(account, subject, roll) };
+            match subjects.iter_mut().find(|(entry, _)| *entry == found) {
+                Some((_, percent)) => *percent += 1,
+                None => subjects.push((found, 1)),
+            }
+        }
+        let outcome = |(subject, percent): (Option<Vec<u8>>, u32)| {
+            let (receivers, requests) = subject
+                .as_deref()
+                .map(|subject| {
+                    let matched = self.match_subject(account, subject);
+                    self.matcher().list_receivers(account, subject, matched, from_route)
+                })
+                .unwrap_or_default();
+            PublishOutcome { percent, subject, receivers, requests }
+        };
+        subjects.into_iter().map(outcome).collect()
+    }
+
+    /// Returns the IDs of open client connections, optionally limited to one account.
+    pub fn client_ids(&self, account: Option<u32>) -> Vec<u64> {
+        self.conns.client_ids(account)
+    }
+
+    /// Returns views of the given clients, skipping unknown IDs.
+    pub fn conn_views(&self, cids: &[u64]) -> Vec<ConnView> {
+        cids.iter().filter_map(|&cid| self.conns.conn_view(cid)).collect()
+    }
+
+    /// Returns views of all routes.
+    pub fn route_views(&self) -> Vec<ConnView> {
+        self.routes
+            .peers()
+            .iter()
+            .filter_map(|&slot| self.conns.get(slot))
+            .filter(|conn| conn.kind.is_route())
+            .map(to_view)
+            .collect()
+    }
+
+    /// Returns views of all established leafnode connections.
+    pub fn leafnode_views(&self) -> Vec<ConnView> {
+        self.leafnodes.slots().filter_map(|&slot| self.conns.get(slot)).map(to_view).collect()
+    }
+
+    /// Returns views of all gateway connections.
+    pub fn gateway_views(&self) -> Vec<ConnView> {
+        let slots = self.gateways.outbound().iter().chain(self.gateways.inbound());
+        slots.filter_map(|&slot| self.conns.get(slot)).map(to_view).collect()
+    }
+
+    /// Returns a view of the client with this ID.
+    pub fn conn_view(&self, cid: u64) -> Option<ConnView> {
+        self.conns.conn_view(cid)
+    }
+
+    /// Returns all subscriptions of the given connections.
+    pub fn sub_views(&self, cids: &[u64]) -> Vec<SubView> {
+        cids.iter()
+            .filter_map(|&cid| self.conns.slot_of(cid))
+            .flat_map(|slot| self.subs.sub_views_of(&self.conns, slot, usize::MAX))
+            .collect()
+    }
+
+    /// Returns each connection's subscription subjects, space-separated and ordered by sid (numeric sids sort
+    /// numerically). The compact format keeps this cheap, since it blocks message delivery.
+    pub fn subjects_of(&self, cids: &[u64]) -> Vec<Vec<u8>> {
+        cids.iter()
+            .map(|&cid| self.conns.slot_of(cid).map_or_else(Vec::new, |slot| self.subs.subjects(&self.conns, slot)))
+            .collect()
+    }
+
+    /// Returns the total count and one page of the local subscriptions in `account`, or in all accounts. With `test`,
+    /// includes only those that match that subject.
+    pub fn sub_page(
+        &self,
+        account: Option<u32>,
+        test: Option<&[u8]>,
+        offset: usize,
+        limit: usize,
+    ) -> (usize, Vec<SubView>) {
+        self.subs.sub_page(&self.conns, account, test, offset, limit)
+    }
+
+    /// Returns a generation and, for each subject, whether it has any receiver other than the control plane.
+    ///
+    /// The results are valid while `interest_generation` returns the same value. A generation of 0 means that they must
+    /// not be cached.
+    pub fn query_interest(&mut self, account: u32, subjects: &[Vec<u8>]) -> (u64, Vec<bool>) {
+        let before = self.interest_generation(account);
+        let mut found = Vec::with_capacity(subjects.len());
+        for subject in subjects {
+            let matched = self.match_and_cache(account, subject);
+            let entry = self.accounts.get(account).and_then(|a| a.match_cache.get(matched));
+            found.push(entry.is_some_and(|matched| matched.has_receivers_besides(self.conns.internal_slot())));
+        }
+        // If entries were evicted during the query, later changes to them would go unnoticed.
+        (if self.interest_generation(account) == before { before } else { 0 }, found)
+    }
+
+    /// Returns a counter that changes whenever a `query_interest` result may be stale.
+    pub fn interest_generation(&self, account: u32) -> u64 {
+        self.accounts.get(account).map_or(0, |entry| entry.match_cache.generation())
+    }
+
+    /// Returns views of all accounts, in ID order.
+    pub fn account_views(&self) -> Vec<AccountView> {
+        self.accounts.account_views()
+    }
+
+    /// Returns up to `limit` imported requests that await a response in `account`.
+    pub fn pending_requests(&self, account: u32, limit: usize) -> Vec<PendingRequestView> {
+        self.services.pending_requests(account, limit)
+    }
+
+    /// Returns an outbound gateway's interest by account.
+    pub fn gateway_account_views(&self, cid: u64) -> Vec<GatewayAccountView> {
+        let Some(conn) = self.conns.slot_of(cid).and_then(|slot| self.conns.get(slot)) else { return Vec::new() };
+        let Some(gateway) = &conn.gateway else { return Vec::new() };
+        let mut counts: BTreeMap<u32, (usize, usize)> = gateway.accounts().map(|account| (account, (0, 0))).collect();
+        for sub in conn.subs.values().filter_map(|&sub| self.subs.get(sub)) {
+            let (plain, queued) = counts.entry(sub.account).or_default();
+            *if sub.queue.is_some() { queued } else { plain } += 1;
+        }
+        counts
+            .into_iter()
+            .map(|(account, (subs, queue_subs))| GatewayAccountView {
+                account,
+                mode: gateway.mode(account),
+                no_interest: gateway.no_interest_count(account),
+                subs,
+                queue_subs,
+            })
+            .collect()
+    }
+}

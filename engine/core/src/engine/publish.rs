@@ -1,0 +1,293 @@
+//! The publish path: validation, mapping, matching and delivery.
+//!
+//! The common case costs one comparison with the connection's previous subject and two copies per receiver: the
+//! precomputed frame prefix and the tail from the input.
+
+use crate::connections::is_reserved_reply;
+use crate::engine::Engine;
+use crate::monitoring::Violation;
+use crate::protocol::client::Publish;
+use crate::protocol::{errors, push_tail, ConnKind, Message};
+use crate::routing::{parse_trace_request, Dispatcher, MessageTrace, TraceRequest};
+use crate::subjects::mapping::Mapped;
+use crate::subjects::subject;
+use crate::transport::outbuf::BORROW_MIN;
+
+impl Engine {
+    pub(super) fn publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let options = conn.admission.options;
+        let bytes = p.body.len() as u64;
+        let counted = u64::from(conn.kind != ConnKind::Link);
+        let bytes = bytes * counted;
+        conn.traffic.in_msgs += 1;
+        conn.traffic.in_bytes += bytes;
+        self.conns.count_received(counted, bytes);
+        let Some(conn) = self.conns.get(slot) else { return };
+        let account_id = conn.admission.account;
+        let Some(account) = self.accounts.get_mut(account_id) else { return };
+        account.traffic.in_msgs += counted;
+        account.traffic.in_bytes += bytes;
+        if !p.reply.is_empty() && is_reserved_reply(p.reply) {
+            self.conns.reject_publish(slot, Violation::Reply, p.reply);
+            return;
+        }
+        let request = p.header_bytes.and_then(|bytes| parse_trace_request(p.body.get(..bytes).unwrap_or(&[])));
+        if let Some(request) = request {
+            self.publish_traced(slot, p, request, buffer, now_ns);
+            return;
+        }
+        if conn.gateway_replies.is_some() {
+            if !self.publish_gateway_reply(slot, p, buffer, now_ns) {
+                self.map_and_publish(slot, p, buffer, now_ns);
+            }
+            return;
+        }
+        let is_cached =
+            conn.last_match.generation == account.match_cache.generation() && conn.last_match.subject() == p.subject;
+        if is_cached {
+            let matched = conn.last_match.match_id;
+            if conn.last_match.no_interest && p.reply.is_empty() && !options.verbose {
+                return;
+            }
+            if options.verbose {
+                self.conns.send(slot, b"+OK\r\n");
+            }
+            self.deliver_to(slot, p, p.subject, matched, buffer, now_ns);
+            return;
+        }
+        self.map_and_publish(slot, p, buffer, now_ns);
+    }
+
+    /// Applies the account's mappings and publishes the message.
+    fn map_and_publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let Some(account) = self.accounts.get(conn.admission.account) else { return };
+        let mappings = account.mappings.clone().filter(|mappings| mappings.matches(p.subject));
+        match mappings {
+            Some(mappings) => {
+                let mut mapped = Vec::new();
+                let roll = self.rng.below(100);
+                let rng = &mut self.rng;
+                match mappings.apply(p.subject, roll, &mut |bound| rng.below(bound), &mut mapped) {
+                    Mapped::Unchanged => self.publish_as(slot, p, p.subject, false, buffer, now_ns),
+                    Mapped::Rewritten => self.publish_as(slot, p, &mapped, false, buffer, now_ns),
+                    // Like nats-server, continue with an empty subject, which shows up in permission checks and
+                    // no-responders replies.
+                    Mapped::Dropped => self.publish_as(slot, p, b"", false, buffer, now_ns),
+                }
+            }
+            None => self.publish_as(slot, p, p.subject, true, buffer, now_ns),
+        }
+    }
+
+    /// Publishes on the mapped subject: checks permissions, sends verbose and pedantic replies, and delivers.
+    fn publish_as(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], cacheable: bool, buffer: &[u8], now_ns: u64) {
+        if !self.conns.check_publish(slot, subject, now_ns) {
+            return;
+        }
+        let Some(conn) = self.conns.get(slot) else { return };
+        let options = conn.admission.options;
+        let account_id = conn.admission.account;
+        let invalid = options.pedantic && !subject::is_valid_literal(p.subject);
+        if invalid {
+            self.conns.send_err(slot, errors::INVALID_PUBLISH_SUBJECT.as_bytes());
+        }
+        if options.verbose {
+            self.conns.send(slot, b"+OK\r\n");
+        }
+        if !subject::has_no_empty_token(subject) {
+            self.send_no_responders(slot, p, subject, 0);
+            return;
+        }
+        if subject.first() == Some(&b'_') && self.services.is_reply(account_id, subject) {
+            self.publish_service_response(slot, p, subject, now_ns);
+            return;
+        }
+        let matched = self.match_subject(account_id, subject);
+        // The last-match fast path skips mappings and checks, so cache only unmapped, statically allowed subjects.
+        if cacheable && !invalid {
+            self.conns.cache_last_match(&self.accounts, slot, account_id, subject, matched);
+        }
+        self.deliver_to(slot, p, subject, matched, buffer, now_ns);
+    }
+
+    pub(super) fn deliver_to(
+        &mut self,
+        slot: u32,
+        p: &Publish<'_>,
+        subject: &[u8],
+        matched: u32,
+        buffer: &[u8],
+        now_ns: u64,
+    ) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let tail = match p.tail {
+            Some(tail) => tail,
+            None => {
+                scratch.clear();
+                push_tail(&mut scratch, p.reply, p.sizes, p.body);
+                &scratch
+            }
+        };
+        let message = Message {
+            sizes: p.sizes,
+            tail,
+            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
+            ..Message::from_publish(slot, conn, p, subject, now_ns)
+        };
+        let (mut delivered, has_services) = self.deliver(&message, matched);
+        if has_services {
+            delivered += self.apply_service_imports(&message, matched);
+        }
+        if delivered == 0 {
+            self.send_no_responders(slot, p, subject, delivered);
+        }
+        scratch.clear();
+        self.scratch = scratch;
+    }
+
+    /// Delivers a message from a leafnode or role and applies imports to it. Returns the number of receivers.
+    #[inline]
+    pub(super) fn deliver_with_imports(&mut self, message: &Message<'_>, matched: u32) -> u64 {
+        let (mut delivered, has_services) = self.deliver(message, matched);
+        if has_services {
+            delivered += self.apply_service_imports(message, matched);
+        }
+        if self.services.is_reply(message.account, message.subject) {
+            delivered += self.forward_service_response(message);
+        }
+        delivered
+    }
+
+    /// Delivers a message. Returns the number of receivers and whether any service import matches.
+    pub(super) fn deliver(&mut self, message: &Message<'_>, matched: u32) -> (u64, bool) {
+        // A server without gateways can still receive `_GR_.` reply subjects from one that has them.
+        let routed = self.expects_gateway_replies() || message.from_kind.is_server();
+        if !routed || message.reply.is_empty() {
+            return self.fan_out(message, message, matched);
+        }
+        let local = message.strip_gateway_reply();
+        let reply_prefix = self.gateways.reply_prefix_for(&self.accounts, &self.subs, message).to_vec();
+        let outbound = Message { reply_prefix: &reply_prefix, ..*message };
+        self.fan_out(local.as_ref().unwrap_or(&outbound), &outbound, matched)
+    }
+
+    /// Delivers `local` to local subscribers and `message` to other servers.
+    fn fan_out(&mut self, local: &Message<'_>, message: &Message<'_>, matched: u32) -> (u64, bool) {
+        let Self { conns, accounts, subs, leafnodes, jetstream, router, rng, tracing, line, .. } = self;
+        let Some(account) = accounts.get_mut(message.account) else { return (0, false) };
+        let Some(matched) = account.match_cache.get(matched).filter(|matched| matched.scope.admits(local)) else {
+            return (0, false);
+        };
+
+        let sent = Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line)
+            .fan_out(local, message, matched, rng);
+        account.traffic.out_msgs += sent.out_msgs;
+        account.traffic.out_bytes += sent.out_bytes;
+        conns.count_sent(sent.out_msgs, sent.out_bytes);
+        conns.count_forwarded(sent.routed_msgs, sent.routed_bytes);
+        let has_services = !matched.services.is_empty();
+        if sent.throttled {
+            self.jetstream.throttle(&mut self.conns, message);
+        }
+        (sent.receivers, has_services)
+    }
+
+    /// Sends a 503 for an undelivered request if the client enabled `no_responders` and subscribes to the reply
+    /// subject.
+    fn send_no_responders(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], delivered: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        if delivered > 0 || p.reply.is_empty() || !conn.admission.options.no_responders {
+            return;
+        }
+        let Some(account) = self.accounts.get(conn.admission.account) else { return };
+        let mut reply_sub = None;
+        account.sublist.for_each_match(p.reply, |found| {
+            reply_sub = reply_sub.or_else(|| {
+                found.iter().copied().find(|&n| self.subs.get(n).is_some_and(|s| s.conn == slot && s.queue.is_none()))
+            });
+        });
+        // The 503 does not count towards the auto-unsubscribe limit.
+        let Some(sub) = reply_sub.and_then(|sub_id| self.subs.get_mut(sub_id)) else { return };
+        let header_len = 32 + subject.len();
+        let mut line = Vec::with_capacity(p.reply.len() + sub.sid.len() + header_len + 24);
+        line.extend_from_slice(b"HMSG ");
+        line.extend_from_slice(p.reply);
+        line.push(b' ');
+        line.extend_from_slice(&sub.sid);
+        line.extend_from_slice(format!(" {header_len} {header_len}\r\n").as_bytes());
+        line.extend_from_slice(b"NATS/1.0 503\r\nNats-Subject: ");
+        line.extend_from_slice(subject);
+        line.extend_from_slice(b"\r\n\r\n\r\n");
+        self.conns.send(slot, &line);
+    }
+
+    /// Publishes a message from the control plane. The first `header_bytes` of `body` are the header block.
+    pub fn publish_internal(
+        &mut self,
+        account: u32,
+        subject: &[u8],
+        reply: &[u8],
+        header_bytes: usize,
+        body: &[u8],
+        now_ns: u64,
+    ) -> u64 {
+        if self.router.is_jetstream_node() {
+            let (headers, payload) = body.split_at(header_bytes.min(body.len()));
+            return self
+                .router
+                .publish(&mut self.conns, &self.accounts, account, [subject, reply, headers, payload], now_ns)
+                .into();
+        }
+        let from = self.conns.internal_slot();
+        let sizes = if header_bytes > 0 { format!("{header_bytes} {}", body.len()) } else { body.len().to_string() };
+        let mut tail = Vec::with_capacity(reply.len() + sizes.len() + body.len() + 5);
+        push_tail(&mut tail, reply, sizes.as_bytes(), body);
+        if account as usize >= self.accounts.len() || !subject::has_no_empty_token(subject) {
+            return 0;
+        }
+        let matched = self.match_subject(account, subject);
+        let message = Message {
+            from,
+            from_cid: 0,
+            from_kind: ConnKind::Internal,
+            cluster: 0,
+            queue_filter: None,
+            // Like a stream, the control plane publishes to subjects that clients choose.
+            is_stream_output: true,
+            echo: false,
+            account,
+            subject,
+            reply,
+            gateway_reply: &[],
+            reply_prefix: &[],
+            header_bytes: (header_bytes > 0).then_some(header_bytes),
+            sizes: sizes.as_bytes(),
+            body,
+            tail: &tail,
+            borrow_at: None,
+            now_ns,
+        };
+        let (mut delivered, _) = self.deliver(&message, matched);
+        if self.services.is_reply(account, subject) {
+            delivered += self.forward_service_response(&message);
+        }
+        self.run_deferred();
+        delivered
+    }
+
+    fn publish_traced(&mut self, slot: u32, p: &Publish<'_>, request: TraceRequest, buffer: &[u8], now_ns: u64) {
+        if !self.conns.check_publish(slot, request.destination(), now_ns) {
+            return;
+        }
+        let Some(origin_account) = self.conns.get(slot).map(|conn| conn.admission.account) else { return };
+        self.tracing = Some(Box::new(MessageTrace::new(&request, origin_account, p.subject)));
+        self.map_and_publish(slot, p, buffer, now_ns);
+        let Some(tracing) = self.tracing.take() else { return };
+
+        let Some(conn) = self.conns.get(slot) else { return };
+        self.conns.emit(tracing.into_event(&self.accounts, conn, request, p));
+    }
+}

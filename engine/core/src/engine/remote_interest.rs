@@ -1,0 +1,214 @@
+//! Handles interest updates from other servers.
+//!
+//! Remote interest is stored in the account sublists as subscriptions owned by the connection, so it is removed when
+//! the connection closes.
+
+use std::sync::Arc;
+
+use crate::connections::Sub;
+use crate::engine::Engine;
+use crate::protocol::errors::{self, CloseReason};
+use crate::subjects::permissions::Permissions;
+use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
+use crate::subjects::subject;
+
+impl Engine {
+    /// Applies all deferred interest in a newly registered account.
+    pub(super) fn apply_deferred_interest(&mut self, account: &[u8]) {
+        let slots: Vec<u32> =
+            self.routes.peers().iter().chain(self.gateways.outbound()).copied().chain(self.jetstream.slot()).collect();
+        for slot in slots {
+            let gateway = self.conns.get(slot).is_some_and(|conn| conn.kind.is_gateway());
+            let taken = self.conns.get_mut(slot).map(|conn| conn.take_deferred_interest(account)).unwrap_or_default();
+            for (interest, weight) in taken {
+                let mut tokens = interest.split(|&b| b == b' ');
+                let origin = tokens.next().and_then(|token| std::str::from_utf8(token).ok()?.parse().ok());
+                let subject = tokens.next().unwrap_or(&[]);
+                let queue = tokens.next().map(|queue| (queue, weight));
+                if gateway {
+                    self.handle_gateway_sub(slot, account, subject, queue);
+                } else {
+                    self.handle_remote_sub(slot, origin, account, subject, queue);
+                }
+            }
+        }
+    }
+
+    pub(super) fn handle_remote_sub(
+        &mut self,
+        slot: u32,
+        origin: Option<u32>,
+        account: &[u8],
+        subject: &[u8],
+        queue: Option<(&[u8], u32)>,
+    ) {
+        if !is_valid_interest(subject) {
+            self.conns.send_err(slot, errors::INVALID_SUBSCRIPTION.as_bytes());
+            return;
+        }
+        let account_id = self.conns.account_of(&self.accounts, slot, account);
+        let Some(kind) = self.conns.get(slot).map(|conn| conn.kind) else { return };
+        if kind.is_leaf() && !account_id.is_some_and(|account_id| self.check_leafnode_sub(slot, account_id, subject)) {
+            return;
+        }
+        let scope =
+            account_id.and_then(|n| self.accounts.get(n)).map_or(SubjectScope::Open, |a| a.subject_scope(subject));
+        let may_throttle = kind.is_role_link() || self.conns.get(slot).is_some_and(|conn| conn.admission.natsfleet);
+        if !scope.includes(kind) || (!may_throttle && queue.is_some_and(|(name, _)| name == THROTTLE_QUEUE)) {
+            return;
+        }
+        let Self { conns, accounts, subs, .. } = self;
+        let Some(conn) = conns.get_mut(slot).filter(|conn| conn.may_export(scope, subject)) else { return };
+        let Some(account_id) = account_id else {
+            if !conn.defer_interest(account, origin, subject, queue) {
+                self.close_for_max_subs(slot);
+            }
+            return;
+        };
+        let Some(account) = accounts.get_mut(account_id) else { return };
+        let key = remote_sub_key(account_id, origin, subject, queue.map(|(name, _)| name));
+        let weight = queue.map_or(1, |(_, weight)| weight);
+        let before = match conn.subs.get(key.as_slice()).and_then(|&existing| subs.get_mut(existing)) {
+            Some(existing) if existing.draining => {
+                existing.draining = false;
+                0
+            }
+            Some(existing) if existing.weight == weight => return,
+            Some(existing) => std::mem::replace(&mut existing.weight, weight),
+            None => {
+                if conn.subs.len() + conn.deferred_interest.len() >= conn.admission.subs_max as usize {
+                    self.close_for_max_subs(slot);
+                    return;
+                }
+                subs.insert(conn, account, subject, |position| Sub {
+                    conn: slot,
+                    account: account_id,
+                    delivered: 0,
+                    max: 0,
+                    weight,
+                    origin,
+                    draining: false,
+                    created_ns: 0,
+                    filtered: false,
+                    position,
+                    subject: subject.into(),
+                    queue: queue.map(|(name, _)| name.into()),
+                    sid: key.into(),
+                });
+
+                0
+            }
+        };
+        self.accounts.invalidate_matches(account_id, subject);
+        self.jetstream.notify_watches(&self.accounts, account_id, subject, queue.map(|(name, _)| name), true);
+        let interest = (account_id, subject, queue.map(|(name, _)| name));
+        if self.conns.settings().routes || !self.leafnodes.is_empty() {
+            self.interest_changed(slot, origin, interest, i64::from(weight) - i64::from(before));
+        }
+        if before == 0 {
+            self.gateways.count_peer_interest(&mut self.conns, &self.accounts, slot, interest, true);
+        }
+    }
+
+    /// Stops advertising a jetstream_node subscription but keeps it for messages that other servers have already sent.
+    pub(super) fn drain_interest(&mut self, slot: u32, account: &[u8], subject: &[u8]) {
+        let Some(account_id) = self.conns.account_of(&self.accounts, slot, account) else { return };
+        let existing = self
+            .conns
+            .get(slot)
+            .and_then(|conn| conn.subs.get(remote_sub_key(account_id, None, subject, None).as_slice()));
+        let Some(sub) = existing.and_then(|&sub| self.subs.get_mut(sub)).filter(|sub| !sub.draining) else { return };
+        sub.draining = true;
+        self.accounts.invalidate_matches(account_id, subject);
+        self.interest_changed(slot, None, (account_id, subject, None), -1);
+    }
+
+    /// Removes a route's interest in an account that is moving to another route.
+    pub fn remove_remote_interest(&mut self, cid: u64, account: &[u8]) {
+        let Some(slot) = self.conns.slot_of(cid) else { return };
+        let account_id = self.conns.account_of(&self.accounts, slot, account);
+        let Some(conn) = self.conns.get_mut(slot) else { return };
+        let Some(account_id) = account_id else {
+            conn.take_deferred_interest(account);
+            return;
+        };
+        let in_account = |sub: &u32| self.subs.get(*sub).is_some_and(|sub| sub.account == account_id);
+        let removed: Vec<u32> = conn.subs.values().copied().filter(in_account).collect();
+        for sub in removed {
+            self.remove_sub(sub);
+        }
+    }
+
+    fn close_for_max_subs(&mut self, slot: u32) {
+        let text = errors::MAXIMUM_SUBSCRIPTIONS_EXCEEDED;
+        self.close_now(slot, CloseReason::MaximumSubscriptionsExceeded, Some(text), text);
+    }
+
+    pub(super) fn handle_remote_unsub(
+        &mut self,
+        slot: u32,
+        origin: Option<u32>,
+        account: &[u8],
+        subject: &[u8],
+        queue: Option<&[u8]>,
+    ) {
+        let Some(account_id) = self.conns.account_of(&self.accounts, slot, account) else {
+            if let Some(conn) = self.conns.get_mut(slot) {
+                conn.remove_deferred_interest(account, origin, subject, queue);
+            }
+            return;
+        };
+        let key = remote_sub_key(account_id, origin, subject, queue);
+        if let Some(&sub) = self.conns.get(slot).and_then(|conn| conn.subs.get(key.as_slice())) {
+            self.remove_sub(sub);
+        }
+    }
+
+    /// Replaces a route's permissions. Sends the resulting interest changes and removes remote interest that is now
+    /// denied. The peer must resend any interest that is newly allowed.
+    pub fn set_route_permissions(&mut self, cid: u64, permissions: Option<Arc<Permissions>>) {
+        let Some(slot) = self.conns.slot_of(cid) else { return };
+        let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.kind.is_route()) else { return };
+        let before = std::mem::replace(&mut conn.admission.permissions, permissions);
+        let sub_ids: Vec<u32> = conn.subs.values().copied().collect();
+        for sub_id in sub_ids {
+            let conn = self.conns.get(slot);
+            let forbidden = |sub: &Sub| {
+                let scope =
+                    self.accounts.get(sub.account).map_or(SubjectScope::Open, |a| a.subject_scope(&sub.subject));
+                conn.is_some_and(|conn| !conn.may_export(scope, &sub.subject))
+            };
+            if self.subs.get(sub_id).is_some_and(forbidden) {
+                self.remove_sub(sub_id);
+            }
+        }
+        // Cached matches reflect the old permissions.
+        self.accounts.invalidate_all_matches();
+        self.routes.resend_interest(&mut self.conns, &self.accounts, &self.leafnodes, slot, |conn, scope, subject| {
+            let was_allowed =
+                scope.is_internal() || before.as_deref().is_none_or(|permissions| permissions.can_publish(subject));
+            let is_allowed = conn.may_import(scope, subject);
+            (was_allowed != is_allowed).then_some(is_allowed)
+        });
+        self.run_deferred();
+    }
+
+    /// Resends all interest to a route whose earlier permissions may have made it ignore some.
+    pub fn resend_route_interest(&mut self, cid: u64) {
+        let Some(slot) = self.conns.slot_of(cid).filter(|slot| self.routes.peers().contains(slot)) else { return };
+        self.routes.resend_interest(&mut self.conns, &self.accounts, &self.leafnodes, slot, |conn, scope, subject| {
+            conn.may_import(scope, subject).then_some(true)
+        });
+        self.run_deferred();
+    }
+}
+
+pub(crate) fn is_valid_interest(subject: &[u8]) -> bool {
+    subject::is_valid(subject) && subject::tokens(subject).nth(subject::TOKENS_MAX).is_none()
+}
+
+/// Builds the key of a remote subscription in `Conn::subs`.
+fn remote_sub_key(account: u32, origin: Option<u32>, subject: &[u8], queue: Option<&[u8]>) -> Vec<u8> {
+    let origin = origin.map_or(0, |origin| origin.wrapping_add(1));
+    [&account.to_be_bytes()[..], &origin.to_be_bytes(), subject, b" ", queue.unwrap_or(&[])].concat()
+}

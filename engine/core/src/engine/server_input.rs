@@ -1,0 +1,233 @@
+//! Parses and dispatches frames from other servers and role links.
+
+use crate::engine::client_input::{ConnectCheck, FeedResult};
+use crate::engine::remote_interest::is_valid_interest;
+use crate::engine::Engine;
+use crate::monitoring::Event;
+use crate::protocol::client::Limits;
+use crate::protocol::errors::CloseReason;
+use crate::protocol::server::{next_frame, Dialect, Frame, Parsed, RoutedMessage};
+use crate::protocol::{push_tail, ConnKind, Message};
+use crate::subjects::subject;
+use crate::transport::outbuf::BORROW_MIN;
+
+impl Engine {
+    pub(super) fn feed_server(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
+        let input_len = buffer.len() - base;
+        self.conns.begin_input();
+        let control_line_max = self.conns.peer_control_line_max();
+        let Some(conn) = self.conns.get_mut(slot).filter(|conn| conn.closing.is_none()) else {
+            return FeedResult { used: input_len, need: 1, stall: false };
+        };
+        conn.last_in_ns = now_ns;
+        let limits = Limits {
+            control_line_max: if conn.kind.is_role_link() { usize::MAX / 2 } else { control_line_max },
+            payload_max: conn.admission.payload_max,
+            headers: true,
+        };
+        let dialect = conn.dialect();
+        match self.require_connect(slot, buffer.get(base)) {
+            ConnectCheck::Proceed => {}
+            ConnectCheck::Deferred => return FeedResult { used: 0, need: 0, stall: false },
+            ConnectCheck::Rejected => return FeedResult { used: input_len, need: 1, stall: false },
+        }
+        let mut at = base;
+        let mut need = 1;
+        while at < buffer.len() {
+            match next_frame(buffer.get(at..).unwrap_or(&[]), &limits, dialect) {
+                Parsed::Frame(frame, used) => {
+                    if self.conns.settings().trace && dialect != Dialect::RoleLink {
+                        self.conns.trace_peer(slot, &frame, buffer.get(at..at + used).unwrap_or(&[]));
+                    }
+                    at += used;
+                    self.handle_server_frame(slot, frame, buffer, now_ns);
+                    self.run_deferred();
+                    match self.conns.get(slot) {
+                        Some(conn) if conn.closing.is_none() => {
+                            if conn.paused || self.conns.needs_flush() {
+                                need = 0;
+                                break;
+                            }
+                        }
+                        _ => return FeedResult { used: input_len, need: 1, stall: false },
+                    }
+                }
+                Parsed::Incomplete(bytes) => {
+                    need = bytes;
+                    break;
+                }
+                Parsed::Error(error) => {
+                    self.handle_parse_error(slot, error, buffer.get(at..).unwrap_or(&[]));
+                    self.run_deferred();
+                    return FeedResult { used: input_len, need: 1, stall: false };
+                }
+            }
+        }
+        // Never stall a server connection: one slow subscriber would delay all of its publishers.
+        FeedResult { used: at - base, need, stall: false }
+    }
+
+    fn handle_server_frame(&mut self, slot: u32, frame: Frame<'_>, buffer: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let (cid, kind, leaf) = (conn.admission.cid, conn.kind, conn.kind.is_leaf());
+        match frame {
+            Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
+            Frame::Message(message) if leaf => self.publish_from_leafnode(slot, &message, buffer, now_ns),
+            Frame::Message(message) if kind == ConnKind::JetStream => {
+                let mut receivers = 0;
+                match self.conns.fits_route_control_line([message.account, message.subject, message.reply]) {
+                    true => receivers = self.publish_routed(slot, &message, buffer, now_ns),
+                    false => self.conns.report_drop(slot, "a message whose subject is too long for a route", now_ns),
+                }
+                self.jetstream.record_delivery(&mut self.conns, message.reply, receivers);
+            }
+            Frame::Message(message) => drop(self.publish_routed(slot, &message, buffer, now_ns)),
+            Frame::Control(line) if kind == ConnKind::JetStream => {
+                if let Some(draining) = self.jetstream.handle_control(&mut self.conns, slot, line, now_ns) {
+                    self.drain_interest(slot, draining.account, draining.subject);
+                }
+            }
+            Frame::Control(line) => self.router.handle_control(&mut self.conns, slot, line, now_ns),
+            Frame::Subscribe { account, subject, queue, .. }
+                if kind.is_role_link()
+                    && !(is_valid_interest(subject)
+                        && self.conns.fits_route_control_line([account, subject, queue.unwrap_or_default().0])) =>
+            {
+                let (account, start) = (String::from_utf8_lossy(account), subject.get(..64).unwrap_or(subject));
+                let start = String::from_utf8_lossy(start);
+                self.conns.report_drop(
+                    slot,
+                    &format!("an overlong subscription in account {account:?}: {start:?}..."),
+                    now_ns,
+                );
+            }
+            frame @ (Frame::Subscribe { .. } | Frame::Unsubscribe { .. } | Frame::Account { .. })
+                if kind.is_gateway() =>
+            {
+                self.handle_gateway_interest(slot, kind, frame);
+            }
+            Frame::Subscribe { origin, account, subject, queue } => {
+                let origin = self.leafnodes.intern_origin(origin);
+                self.handle_remote_sub(slot, origin, account, subject, queue);
+            }
+            Frame::Unsubscribe { origin, account, subject, queue } => {
+                let origin = self.leafnodes.intern_origin(origin);
+                self.handle_remote_unsub(slot, origin, account, subject, queue);
+            }
+            Frame::Ping => self.conns.handle_ping(slot),
+            Frame::Pong => self.conns.handle_pong(slot, now_ns),
+            Frame::Info(json) => {
+                if let Some(conn) = self.conns.get_mut(slot) {
+                    conn.paused = !kind.is_role_link();
+                    self.conns.emit(Event::PeerInfo { cid, json: json.into() });
+                }
+            }
+            Frame::Err(text) if leaf => {
+                let text = text.get(..text.len().min(256)).unwrap_or(&[]);
+                if let Some(conn) = self.conns.get_mut(slot) {
+                    conn.paused = true;
+                    self.conns.emit(Event::PeerError { cid, text: text.into() });
+                }
+            }
+            Frame::Err(text) => {
+                let detail = String::from_utf8_lossy(text.get(..text.len().min(256)).unwrap_or(&[])).into_owned();
+                self.close_now(
+                    slot,
+                    CloseReason::ParseError,
+                    None,
+                    &format!("{} Error {detail}", if kind.is_gateway() { "Gateway" } else { "Route" }),
+                );
+            }
+            Frame::Connect(_) | Frame::Account { .. } | Frame::Ignored => {}
+        }
+    }
+
+    /// Resumes input after the control plane has handled a peer's INFO or `-ERR`.
+    pub fn resume_peer(&mut self, cid: u64) {
+        if let Some(conn) = self.conns.by_cid_mut(cid) {
+            conn.paused = false;
+        }
+    }
+
+    /// Queues a protocol line for another server.
+    pub fn send_to_peer(&mut self, cid: u64, line: &[u8]) {
+        if let Some(slot) = self.conns.slot_of(cid) {
+            self.conns.send(slot, line);
+            self.run_deferred();
+        }
+    }
+
+    /// Publishes a message that came over a route, a gateway or a role link. Returns the number of receivers.
+    fn publish_routed(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) -> u64 {
+        let Some(conn) = self.conns.get_mut(slot) else { return 0 };
+        let (bytes, from_cid, from_kind) = (p.body.len() as u64, conn.admission.cid, conn.kind);
+        conn.traffic.in_msgs += 1;
+        conn.traffic.in_bytes += bytes;
+        let counted = u64::from(!from_kind.is_role_link());
+        let bytes = bytes * counted;
+        self.conns.count_received_from_server(counted, bytes);
+        let cached = self.conns.cached_routed_match(&self.accounts, slot, p);
+        let account = match cached {
+            Some((account, _)) => account,
+            None => match self.conns.account_of(&self.accounts, slot, p.account) {
+                Some(account) => account,
+                None => {
+                    self.conns.send_account_unsub(slot, p.account);
+                    return 0;
+                }
+            },
+        };
+        let Some(entry) = self.accounts.get_mut(account) else { return 0 };
+        entry.traffic.in_msgs += counted;
+        entry.traffic.in_bytes += bytes;
+        let cluster = self.leafnodes.intern_origin(p.origin).unwrap_or(0);
+        if cached.is_none() && !subject::has_no_empty_token(p.subject) {
+            return 0;
+        }
+        let mut scratch = Vec::new();
+        let tail = p.tail.unwrap_or_else(|| {
+            push_tail(&mut scratch, p.reply, p.sizes, p.body);
+            &scratch
+        });
+        let message = Message {
+            from: slot,
+            from_cid,
+            from_kind,
+            cluster,
+            queue_filter: Some(p.queues),
+            is_stream_output: false,
+            echo: false,
+            account,
+            subject: p.subject,
+            reply: p.reply,
+            gateway_reply: &[],
+            reply_prefix: &[],
+            header_bytes: p.header_bytes,
+            sizes: p.sizes,
+            body: p.body,
+            tail,
+            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
+            now_ns,
+        };
+        if from_kind == ConnKind::JetStream {
+            return self.publish_from_jetstream(&message, cached.map(|(_, matched)| matched));
+        }
+        let Some(message) = self.gateways.resolve_reply(&self.conns, &self.routes, message) else { return 0 };
+        let matched = match cached {
+            // The cached match does not apply if a gateway reply prefix was stripped.
+            Some((_, matched)) if message.subject.len() == p.subject.len() => matched,
+            _ => {
+                let matched = self.match_subject(account, message.subject);
+                if message.subject.len() == p.subject.len() {
+                    self.conns.cache_routed_match(&self.accounts, slot, account, p.subject, matched);
+                }
+                matched
+            }
+        };
+        let (mut delivered, _) = self.deliver(&message, matched);
+        if message.subject.first() == Some(&b'_') && self.services.is_reply(account, message.subject) {
+            delivered += self.forward_service_response(&message);
+        }
+        delivered
+    }
+}

@@ -1,0 +1,337 @@
+//! Delivery across accounts through service imports.
+//!
+//! A service import is applied after local delivery. The request is published in the exporting account with a generated
+//! reply subject, and responses are mapped back. Permissions are checked on the client's own subjects, before any
+//! import applies.
+
+use std::sync::Arc;
+
+use crate::engine::Engine;
+use crate::imports::push_request_info;
+use crate::imports::{
+    request_info_json, sample_request, with_request_info, Imports, LatencySample, Outcome, PendingResponse,
+    RequestInfo, ResponseId, ResponseType, ServiceImportSpec,
+};
+use crate::monitoring::Responder;
+use crate::protocol::client::Publish;
+use crate::protocol::trace_headers::{set_header, DESTINATION, DISABLED};
+use crate::protocol::{push_tail, ConnKind, Message};
+use crate::routing::report_latency;
+use crate::subjects::reserved::{is_delivery, may_be_stream_output};
+
+/// Lifetime of the reply subject of a response that itself expects a reply.
+const RESPONSE_REPLY_TTL_NS: u64 = 120_000_000_000;
+
+/// The original requester, as described in `Nats-Request-Info`.
+#[derive(Clone, Copy)]
+struct Requester {
+    account: u32,
+    /// Include the client's details.
+    share_client: bool,
+    /// Include the server ID.
+    share_server: bool,
+}
+
+/// A message rewritten for delivery in a given account.
+struct AccountMessage<'a> {
+    account: u32,
+    subject: &'a [u8],
+    reply: &'a [u8],
+    header_bytes: Option<usize>,
+    body: &'a [u8],
+}
+
+impl Engine {
+    /// Forwards a message through the matching service imports. Returns the number of receivers.
+    pub(super) fn apply_service_imports(&mut self, message: &Message<'_>, matched: u32) -> u64 {
+        let requester = Requester { account: message.account, share_client: false, share_server: false };
+        self.services.begin();
+        self.apply_service_imports_as(message, matched, requester, None)
+    }
+
+    fn apply_service_imports_as(
+        &mut self,
+        message: &Message<'_>,
+        matched: u32,
+        requester: Requester,
+        via: Option<u32>,
+    ) -> u64 {
+        let Some(account) = self.accounts.get(message.account) else { return 0 };
+        let Some(imported) = &account.imported else { return 0 };
+        let imports = Arc::clone(&imported.imports);
+        let Some(services) = account.match_cache.get(matched).map(|matched| matched.services.clone()) else { return 0 };
+        services.into_iter().map(|at| self.apply_service_import(message, &imports, at, requester, via)).sum()
+    }
+
+    fn apply_service_import(
+        &mut self,
+        message: &Message<'_>,
+        imports: &Imports,
+        at: u32,
+        requester: Requester,
+        via: Option<u32>,
+    ) -> u64 {
+        let Some(service) = imports.services.get(at as usize) else { return 0 };
+        let exporter = service.spec.exporter;
+        let mut remote = Vec::new();
+        service.write_remote_subject(message.subject, &mut remote);
+        let Some(remote) = self.accounts.map_subject(&mut self.rng, exporter, remote) else { return 0 };
+        if !self.services.enter() {
+            return 0;
+        }
+        let traced = self.tracing.is_some();
+        if let Some(tracing) = &mut self.tracing {
+            tracing.record_service_import(exporter, message.subject, &remote);
+        }
+        // Unless the export allows tracing, the trace stops here and a trace-only message is not forwarded.
+        let hidden = if service.spec.allow_trace { None } else { self.tracing.take() };
+        let trace_only = [&hidden, &self.tracing].into_iter().flatten().any(|tracing| tracing.trace_only);
+        if trace_only && hidden.is_some() {
+            self.tracing = hidden;
+            self.services.leave();
+            return 0;
+        }
+        let share = via.is_none() && service.spec.share;
+        let requester = Requester {
+            account: requester.account,
+            share_client: requester.share_client || share,
+            share_server: requester.share_server || (via.is_some() && service.spec.share),
+        };
+        let mut line = Vec::new();
+        self.push_request_info(message.from, imports, requester, via, &mut line);
+        let mut body = Vec::new();
+        let mut header_bytes = with_request_info(message.header_bytes.unwrap_or(0), message.body, &line, &mut body);
+        if traced {
+            // The trace destination belongs to the requester's account; other servers must not publish to it in the
+            // exporter's.
+            header_bytes = disable_trace(&mut body, header_bytes);
+        }
+        if trace_only {
+            let imported_message =
+                AccountMessage { account: exporter, subject: &remote, reply: &[], header_bytes: None, body: &body };
+            let delivered = self.deliver_in_account(message, &imported_message, Some((requester, message.account)));
+            self.services.leave();
+            return delivered;
+        }
+        let sample = self.start_latency_sample(message, &service.spec, &line);
+        if let Some(sample) = sample.clone().filter(|_| message.reply.is_empty()) {
+            report_latency(&mut self.conns, exporter, sample, Outcome::NoReply, None, message.now_ns);
+        }
+        let open = self.register_service_reply(
+            message,
+            PendingResponse {
+                responder_account: exporter,
+                account: message.account,
+                reply: message.reply.into(),
+                response_type: service.spec.response_type,
+                threshold_ns: service.spec.threshold_ns,
+                import: Some(service.spec.clone()),
+                sample,
+            },
+        );
+        let reply = open.as_ref().map_or(message.reply, |(_, subject)| subject);
+        let imported_message = AccountMessage {
+            account: exporter,
+            subject: &remote,
+            reply,
+            header_bytes: Some(header_bytes),
+            body: &body,
+        };
+        let delivered = self.deliver_in_account(message, &imported_message, Some((requester, message.account)));
+        self.services.leave();
+        self.tracing = hidden.or(self.tracing.take());
+        if let (0, Some((id, _))) = (delivered, open) {
+            let closed = self.services.close(id);
+            if let Some(sample) = closed.and_then(|response| response.sample) {
+                report_latency(&mut self.conns, exporter, sample, Outcome::NoResponders, None, message.now_ns);
+            }
+        }
+        delivered
+    }
+
+    /// Starts a latency sample if the request is selected for tracking. `line` is its `Nats-Request-Info` header.
+    fn start_latency_sample(
+        &mut self,
+        message: &Message<'_>,
+        spec: &ServiceImportSpec,
+        line: &[u8],
+    ) -> Option<Box<LatencySample>> {
+        let latency = spec.latency.as_ref()?;
+        let block = message.body.get(..message.header_bytes.unwrap_or(0)).unwrap_or(&[]);
+        let header = sample_request(latency.sampling, self.rng.below(100), block)?;
+        Some(Box::new(LatencySample {
+            results: latency.results.as_slice().into(),
+            requestor: request_info_json(line).into(),
+            requester_cid: message.from_cid,
+            rtt_ns: self.conns.get(message.from).map_or(0, |conn| conn.rtt_ns),
+            header: header.into(),
+            started_ns: message.now_ns,
+        }))
+    }
+
+    /// Allocates a `_R_.` reply subject. Returns `None` if the message has no reply subject or has a JetStream ack
+    /// subject, which is not rewritten.
+    fn register_service_reply(
+        &mut self,
+        message: &Message<'_>,
+        response: PendingResponse,
+    ) -> Option<(ResponseId, Box<[u8]>)> {
+        if message.reply.is_empty() || is_delivery(message.reply) {
+            return None;
+        }
+        let opened = self.services.open(response, message.now_ns);
+        while let Some((account, prefix)) = self.services.take_new_prefix() {
+            self.advertise_service_replies(account, &prefix);
+        }
+        Some(opened)
+    }
+
+    fn push_request_info(
+        &self,
+        from: u32,
+        imports: &Imports,
+        requester: Requester,
+        via: Option<u32>,
+        line: &mut Vec<u8>,
+    ) {
+        let conn = self.conns.get(from);
+        let origin = self.accounts.get(requester.account).and_then(|account| account.imported.as_ref());
+        push_request_info(
+            line,
+            &RequestInfo {
+                account: origin.map_or(&imports.name, |imported| &imported.imports.name),
+                service: if via.is_some() { &imports.name } else { &[] },
+                rtt_ns: conn.map_or(0, |conn| conn.rtt_ns),
+                shared: conn.and_then(|conn| conn.admission.client_info.as_deref()).filter(|_| requester.share_client),
+                server: if requester.share_server { &imports.server } else { &[] },
+            },
+        );
+    }
+
+    /// Delivers a message in the target account, then follows that account's imports.
+    fn deliver_in_account(
+        &mut self,
+        message: &Message<'_>,
+        to: &AccountMessage<'_>,
+        requester: Option<(Requester, u32)>,
+    ) -> u64 {
+        let sizes = match to.header_bytes {
+            Some(bytes) => format!("{bytes} {}", to.body.len()),
+            None => to.body.len().to_string(),
+        };
+        let mut tail = Vec::with_capacity(to.reply.len() + sizes.len() + to.body.len() + 5);
+        push_tail(&mut tail, to.reply, sizes.as_bytes(), to.body);
+        let inner = Message {
+            account: to.account,
+            subject: to.subject,
+            reply: to.reply,
+            header_bytes: to.header_bytes,
+            sizes: sizes.as_bytes(),
+            body: to.body,
+            tail: &tail,
+            borrow_at: None,
+            // The sender's queue group list does not apply in this account.
+            queue_filter: None,
+            ..*message
+        };
+        let matched = self.match_subject(to.account, to.subject);
+        let (mut delivered, has_services) = self.deliver(&inner, matched);
+        if self.services.is_reply(to.account, to.subject) {
+            delivered += self.forward_service_response(&inner);
+        } else if has_services {
+            delivered += match requester {
+                Some((requester, via)) => self.apply_service_imports_as(&inner, matched, requester, Some(via)),
+                None => self.apply_service_imports(&inner, matched),
+            };
+        }
+        delivered
+    }
+
+    /// Publishes a client's response to an imported request. No error is sent if the request is no longer pending.
+    pub(super) fn publish_service_response(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], now_ns: u64) {
+        let Some(conn) = self.conns.get(slot) else { return };
+        let message = Message::from_publish(slot, conn, p, subject, now_ns);
+        let local = AccountMessage {
+            account: message.account,
+            subject,
+            reply: p.reply,
+            header_bytes: p.header_bytes,
+            body: p.body,
+        };
+        self.deliver_in_account(&message, &local, None);
+    }
+
+    /// Forwards a response to the requesting account. Returns the number of receivers.
+    pub(super) fn forward_service_response(&mut self, message: &Message<'_>) -> u64 {
+        // Traces do not follow responses into another account.
+        let tracing = self.tracing.take();
+        let trace_only = tracing.as_ref().is_some_and(|tracing| tracing.trace_only);
+        let mut delivered = 0;
+        self.services.begin();
+        if !trace_only && self.services.enter() {
+            delivered = self.deliver_to_requester(message);
+            self.services.leave();
+        }
+        self.tracing = tracing;
+        delivered
+    }
+
+    fn deliver_to_requester(&mut self, message: &Message<'_>) -> u64 {
+        let (account, now_ns) = (message.account, message.now_ns);
+        // An empty response ends a streamed response, but an empty stored message must not end a pull request.
+        let bytes = message.body.len() + usize::from(is_delivery(message.reply));
+        let found = self.services.match_response(account, message.subject, bytes, now_ns);
+        let Some((id, mut response)) = found else { return 0 };
+        if let Some(sample) = response.sample.take() {
+            let conn = self.conns.get(message.from).filter(|conn| conn.kind == ConnKind::Client);
+            let responder = conn.map(|conn| {
+                let metadata = conn.admission.metadata.clone();
+                Box::new(Responder { cid: conn.admission.cid, metadata, rtt_ns: conn.rtt_ns })
+            });
+            report_latency(&mut self.conns, account, sample, Outcome::Responded, responder, now_ns);
+        }
+        let open = self.register_service_reply(
+            message,
+            PendingResponse {
+                responder_account: response.account,
+                account,
+                reply: message.reply.into(),
+                response_type: ResponseType::Singleton,
+                threshold_ns: RESPONSE_REPLY_TTL_NS,
+                import: None,
+                sample: None,
+            },
+        );
+        let to_requester = AccountMessage {
+            account: response.account,
+            subject: &response.reply,
+            reply: open.as_ref().map_or(message.reply, |(_, subject)| subject),
+            header_bytes: message.header_bytes,
+            body: message.body,
+        };
+        // The responding server could not see the original reply subject, so apply the API restriction here.
+        let message = Message { is_stream_output: may_be_stream_output(message.reply), ..*message };
+        let delivered = self.deliver_in_account(&message, &to_requester, None);
+        if delivered == 0 {
+            self.services.close(id);
+            if let Some((id, _)) = open {
+                self.services.close(id);
+            }
+        }
+        delivered
+    }
+}
+
+/// Rewrites the headers to disable tracing. Returns the new header length.
+fn disable_trace(body: &mut Vec<u8>, header_bytes: usize) -> usize {
+    let (block, payload) = body.split_at(header_bytes.min(body.len()));
+    let mut ended = Vec::with_capacity(body.len() + 32);
+    set_header(block, DESTINATION, DISABLED, &mut ended);
+    let length = ended.len();
+    ended.extend_from_slice(payload);
+    *body = ended;
+    length
+}
+
+#[cfg(test)]
+mod tests;

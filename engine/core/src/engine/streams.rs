@@ -1,0 +1,81 @@
+//! The interface for a jetstream_node's streams.
+
+use std::collections::BTreeSet;
+
+use crate::engine::Engine;
+use crate::role_link::stream_input::Capacity;
+use crate::subjects::subject;
+
+impl Engine {
+    /// Puts the engine in jetstream_node mode. `capacity` limits the input queued for the stream worker.
+    pub fn open_streams(&mut self, capacity: Capacity) {
+        self.router.open_streams(&mut self.conns, capacity)
+    }
+
+    /// Returns the number of bytes pending on the link to the router.
+    pub fn router_pending(&self) -> usize {
+        self.router.router_pending(&self.conns)
+    }
+
+    /// Subscribes, or re-advertises a draining subscription. Returns false for an invalid subject.
+    pub fn subscribe_streams(&mut self, account: u32, subject: &[u8], queue: Option<&[u8]>, tag: u64) -> bool {
+        let sid = build_sid(account, subject, tag);
+        let Some(slot) = self.router.subscriber().filter(|_| subject::is_valid(subject)) else { return false };
+        let Some(conn) = self.conns.get_mut(slot) else { return false };
+        if !conn.subs.contains_key(sid.as_slice()) {
+            conn.admission.account = account;
+            self.add_sub(slot, subject, queue, &sid);
+        } else if queue.is_none() {
+            self.router.readvertise(&mut self.conns, &self.accounts, account, subject);
+        }
+        self.router.add_stream_subject(account, subject, tag);
+        true
+    }
+
+    /// Withdraws a subscription's interest. In-flight messages are still delivered.
+    pub fn drain_stream_subscription(&mut self, account: u32, subject: &[u8], _tag: u64) {
+        self.router.drain(&mut self.conns, &self.accounts, account, subject);
+    }
+
+    /// Removes a subscription.
+    pub fn unsubscribe_streams(&mut self, account: u32, subject: &[u8], tag: u64) {
+        let sid = build_sid(account, subject, tag);
+        let conn = self.router.subscriber().and_then(|slot| self.conns.get(slot));
+        if let Some(sub) = conn.and_then(|conn| conn.subs.get(sid.as_slice()).copied()) {
+            self.remove_sub(sub);
+        }
+        self.router.remove_stream_subject(account, subject, tag);
+    }
+
+    /// Asks the routers of the cluster to throttle the publishers of exactly these streams.
+    pub fn throttle_streams(&mut self, groups: &BTreeSet<u32>) {
+        self.router.throttle_streams(&mut self.conns, &self.accounts, groups)
+    }
+
+    /// Sends the stream worker's output to the router. Large messages are borrowed, so pass `records` as the input
+    /// buffer when flushing.
+    pub fn publish_streams(&mut self, records: &[u8], now_ns: u64) {
+        self.router.publish_streams(&mut self.conns, &self.accounts, records, now_ns)
+    }
+
+    /// Reports literal interest in a subject, as a member of `queue` if given, now and whenever it changes.
+    pub fn watch_interest(&mut self, account: u32, subject: &[u8], queue: Option<&[u8]>, id: u64) {
+        self.router.watch_interest(&mut self.conns, &self.accounts, account, subject, queue, id)
+    }
+
+    /// Cancels a watch.
+    pub fn unwatch_interest(&mut self, id: u64) {
+        self.router.unwatch_interest(&mut self.conns, id)
+    }
+
+    /// Swaps `spare` for the queued stream input and returns it with its publish count, or `None` if it is empty.
+    /// `capacity` is the remaining queue capacity. Call after each batch of input.
+    pub fn take_intake(&mut self, spare: &mut Vec<u8>, capacity: Capacity, now_ns: u64) -> Option<(Vec<u8>, usize)> {
+        self.router.take_intake(&mut self.conns, &self.accounts, spare, capacity, now_ns)
+    }
+}
+
+/// Builds the sid `tag:account:subject`, since one tag can have several subscriptions.
+fn build_sid(account: u32, subject: &[u8], tag: u64) -> Vec<u8> {
+    [format!("{tag}:{account}:").as_bytes(), subject].concat()
+}

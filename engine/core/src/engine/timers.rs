@@ -1,0 +1,48 @@
+//! Runs the timers of all parts.
+
+use crate::connections::{Timeout, TimeoutOverrides};
+use crate::engine::Engine;
+use crate::protocol::errors::{self, CloseReason};
+
+impl Engine {
+    /// Returns the time at which `tick` should next be called.
+    pub fn next_due_ns(&self) -> Option<u64> {
+        [
+            self.conns.next_timer_ns(),
+            self.services.next_due_ns(),
+            self.conns.next_trim_ns(),
+            self.jetstream.next_due_ns(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Runs all timers that are due at `now_ns`.
+    pub fn tick(&mut self, now_ns: u64) {
+        self.services.report_expired_requests(&mut self.conns, now_ns);
+        self.conns.trim_buffer_pool(now_ns);
+        while let Some(slot) = self.conns.pop_due_timer(now_ns) {
+            match self.conns.run_conn_timers(&mut self.accounts, slot, now_ns) {
+                Some(Timeout::Authentication) => {
+                    let text = errors::AUTHENTICATION_TIMEOUT;
+                    self.close_now(slot, CloseReason::AuthenticationTimeout, Some(text), "authentication timeout");
+                }
+                Some(Timeout::StaleConnection) => {
+                    let detail = "Stale Client Connection - Closing";
+                    self.close_now(slot, CloseReason::StaleConnection, Some(errors::STALE_CONNECTION), detail);
+                }
+                None => {}
+            }
+            self.run_deferred();
+        }
+        self.jetstream.expire_probes(now_ns);
+        self.check_watches();
+        self.jetstream.release_backlogs(&mut self.conns);
+    }
+
+    /// Replaces a connection's ping interval and overrides, and reschedules its timer.
+    pub fn set_timeouts(&mut self, cid: u64, ping_interval_ns: u64, timeouts: TimeoutOverrides, now_ns: u64) {
+        self.conns.set_timeouts(cid, ping_interval_ns, timeouts, now_ns)
+    }
+}

@@ -1,0 +1,493 @@
+//! Events from the engine to the control plane.
+
+use std::collections::VecDeque;
+
+use crate::imports::{LatencySample, Outcome};
+use crate::monitoring::totals::Traffic;
+use crate::monitoring::views::{AcceptInfo, SubView};
+use crate::protocol::errors::CloseReason;
+
+/// The type of a permissions violation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Violation {
+    /// Publish to a denied subject.
+    Publish,
+    /// Publish with a reserved reply subject.
+    Reply,
+    /// Subscription to a denied subject.
+    Subscribe,
+}
+
+/// Direction of a traced protocol line.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// From the peer.
+    In,
+    /// To the peer.
+    Out,
+    /// An internal operation, with nothing on the wire.
+    Internal,
+}
+
+/// One step in the path of a traced message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TraceStep {
+    /// Delivery to a subscription.
+    Egress {
+        /// Client ID; 0 for the control plane.
+        cid: u64,
+        /// Account ID, if the delivery went through an import.
+        account: Option<u32>,
+        /// Subscription subject, in the namespace of the account where the message was matched.
+        subject: Box<[u8]>,
+        /// Queue group, or empty.
+        queue: Box<[u8]>,
+    },
+    /// The message passed through a stream export.
+    StreamExport {
+        /// ID of the importing account.
+        account: u32,
+        /// Subject in the importing account.
+        to: Box<[u8]>,
+    },
+    /// The message passed through a service import.
+    ServiceImport {
+        /// ID of the exporting account.
+        account: u32,
+        /// Subject in the importing account.
+        from: Box<[u8]>,
+        /// Subject in the exporting account.
+        to: Box<[u8]>,
+    },
+}
+
+impl TraceStep {
+    fn bytes(&self) -> usize {
+        let string_bytes = match self {
+            Self::Egress { subject, queue, .. } => subject.len() + queue.len(),
+            Self::StreamExport { to, .. } => to.len(),
+            Self::ServiceImport { from, to, .. } => from.len() + to.len(),
+        };
+        string_bytes + 64
+    }
+}
+
+/// The client that responded to a latency-tracked request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Responder {
+    /// Client ID.
+    pub cid: u64,
+    /// The connection's `Admission::metadata`.
+    pub metadata: Box<[u8]>,
+    /// Last measured RTT; 0 if unknown.
+    pub rtt_ns: u64,
+}
+
+/// An event for the control plane. Connections are identified by client ID.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// A peer sent CONNECT. Its input is paused until the control plane calls `readmit`.
+    Connect {
+        /// Client ID.
+        cid: u64,
+        /// The CONNECT JSON.
+        json: Box<[u8]>,
+        /// Set for the first CONNECT on a connection that the engine accepted.
+        accept_info: Option<Box<AcceptInfo>>,
+    },
+    /// The engine accepted a connection. Requires `Settings::debug_events`.
+    Accepted {
+        /// Client ID.
+        cid: u64,
+        /// Listener and peer address.
+        accept_info: Box<AcceptInfo>,
+    },
+    /// The engine accepted an anonymous CONNECT under a `NoAuthRule`.
+    Admitted {
+        /// Client ID.
+        cid: u64,
+        /// Account ID.
+        account: u32,
+    },
+    /// Another server sent INFO. Except on role links, input is paused until `resume_peer`.
+    PeerInfo {
+        /// Client ID of the connection.
+        cid: u64,
+        /// The INFO JSON.
+        json: Box<[u8]>,
+    },
+    /// A leafnode or hub sent `-ERR`. Its input is paused until the control plane calls `resume_peer`.
+    PeerError {
+        /// Client ID of the connection.
+        cid: u64,
+        /// The error message.
+        text: Box<[u8]>,
+    },
+    /// A client sent INFO, which is ignored unless the JSON is invalid.
+    Info {
+        /// Client ID.
+        cid: u64,
+        /// The INFO JSON.
+        json: Box<[u8]>,
+    },
+    /// A connection was closed.
+    Closed {
+        /// Client ID.
+        cid: u64,
+        /// Account ID.
+        account: u32,
+        /// Close reason.
+        reason: CloseReason,
+        /// Details for the log.
+        detail: Box<str>,
+        /// Final traffic counters.
+        traffic: Traffic,
+        /// Number of subscriptions at close.
+        subs: u32,
+        /// The subscriptions, possibly truncated.
+        sub_views: Vec<SubView>,
+        /// Unwritten output in bytes.
+        pending: usize,
+        /// Time at which the connection was opened.
+        opened_ns: u64,
+        /// Time of the last input.
+        last_in_ns: u64,
+        /// Last measured RTT; 0 if unknown.
+        rtt_ns: u64,
+        /// Number of times the connection was stalled by a slow receiver.
+        stalls: u64,
+        /// The connection's `Admission::metadata`.
+        metadata: Box<[u8]>,
+        /// Set if the engine accepted the connection and it never authenticated.
+        accept_info: Option<Box<AcceptInfo>>,
+    },
+    /// A message for the control plane.
+    Deliver {
+        /// Tag of the matching subscription.
+        tag: u64,
+        /// Account ID.
+        account: u32,
+        /// Client ID of the publisher; 0 for the control plane.
+        from: u64,
+        /// Subject.
+        subject: Box<[u8]>,
+        /// Reply subject, or empty.
+        reply: Box<[u8]>,
+        /// Header length at the start of `body`.
+        header_bytes: usize,
+        /// Header and payload.
+        body: Box<[u8]>,
+    },
+    /// A message trace has completed.
+    MessageTrace {
+        /// Client ID of the publisher.
+        cid: u64,
+        /// The publisher's account ID.
+        account: u32,
+        /// Subject on which to publish the trace event.
+        destination: Box<[u8]>,
+        /// Subject as published.
+        subject: Box<[u8]>,
+        /// Subject after mapping.
+        mapped: Box<[u8]>,
+        /// Header block.
+        header: Box<[u8]>,
+        /// Size of headers plus payload.
+        bytes: usize,
+        /// The event may be compressed.
+        gzip: bool,
+        /// The message's path, in order.
+        steps: Vec<TraceStep>,
+        /// Number of steps dropped over the limit.
+        omitted: usize,
+    },
+    /// A latency-tracked request has completed or failed.
+    ServiceLatency {
+        /// ID of the exporting account.
+        account: u32,
+        /// Outcome of the request.
+        outcome: Outcome,
+        /// Data recorded when the request was published.
+        sample: Box<LatencySample>,
+        /// Time since the request was published.
+        elapsed_ns: u64,
+        /// The responder, if it is a local client.
+        responder: Option<Box<Responder>>,
+    },
+    /// A permissions violation.
+    Violation {
+        /// Client ID.
+        cid: u64,
+        /// The denied operation.
+        kind: Violation,
+        /// Subject, or reply subject.
+        subject: Box<[u8]>,
+        /// Queue group, or empty.
+        queue: Box<[u8]>,
+        /// Subscription ID, or empty.
+        sid: Box<[u8]>,
+    },
+    /// A subscription reached its auto-unsubscribe limit. Requires `Settings::debug_events`.
+    AutoUnsubscribed {
+        /// Client ID.
+        cid: u64,
+        /// Subscription ID.
+        sid: Box<[u8]>,
+        /// The auto-unsubscribe limit.
+        max: u64,
+    },
+    /// Interest changed in a subject that the control plane watches.
+    Interest {
+        /// Watch ID.
+        watch: u64,
+        /// Whether the subject has a literal subscription.
+        interested: bool,
+    },
+    /// A slow consumer was kept open or has recovered, or a role link dropped a frame.
+    SlowConsumer {
+        /// Client ID.
+        cid: u64,
+        /// The log message.
+        text: Box<str>,
+    },
+    /// A protocol trace line. Requires `Settings::trace`.
+    Trace {
+        /// Client ID.
+        cid: u64,
+        /// Direction of the line.
+        direction: Direction,
+        /// The line without CRLF.
+        line: Box<[u8]>,
+        /// Header and payload of a message.
+        body: Option<Box<[u8]>>,
+    },
+}
+
+impl Event {
+    /// Returns the size of the peer-supplied data that counts towards the droppable byte limit.
+    fn payload_bytes(&self) -> usize {
+        match self {
+            Self::Info { json, .. } => json.len(),
+            Self::Deliver { subject, reply, body, .. } => subject.len() + reply.len() + body.len(),
+            Self::MessageTrace { destination, subject, mapped, header, steps, .. } => {
+                let step_bytes: usize = steps.iter().map(TraceStep::bytes).sum();
+                destination.len() + subject.len() + mapped.len() + header.len() + step_bytes
+            }
+            Self::Violation { subject, queue, sid, .. } => subject.len() + queue.len() + sid.len(),
+            Self::AutoUnsubscribed { sid, .. } => sid.len(),
+            Self::SlowConsumer { text, .. } => text.len(),
+            Self::ServiceLatency { sample, responder, .. } => {
+                sample.bytes() + responder.as_ref().map_or(0, |responder| responder.metadata.len())
+            }
+            Self::Trace { line, body, .. } => line.len() + body.as_ref().map_or(0, |body| body.len()),
+            Self::Connect { .. }
+            | Self::PeerInfo { .. }
+            | Self::PeerError { .. }
+            | Self::Admitted { .. }
+            | Self::Accepted { .. }
+            | Self::Interest { .. }
+            | Self::Closed { .. } => 0,
+        }
+    }
+}
+
+/// A two-priority queue: reliable events, and events that are dropped if the control plane falls behind.
+///
+/// Reliable events are bounded by their source: at most one pending CONNECT, one admission and one close per
+/// connection. Close events omit their subscription list once the queued lists exceed a byte limit.
+#[derive(Debug)]
+pub struct EventQueue {
+    reliable: VecDeque<Event>,
+    droppable: VecDeque<Event>,
+    droppable_max: usize,
+    droppable_bytes: usize,
+    droppable_bytes_max: usize,
+    closed_subs_bytes: usize,
+    dropped: u64,
+    punts: u64,
+    urgent: bool,
+}
+
+impl EventQueue {
+    /// Creates a queue that holds up to `droppable_max` droppable events with up to `droppable_bytes_max` bytes of peer
+    /// data.
+    pub fn new(droppable_max: usize, droppable_bytes_max: usize) -> Self {
+        Self {
+            reliable: VecDeque::new(),
+            droppable: VecDeque::new(),
+            droppable_max,
+            droppable_bytes: 0,
+            droppable_bytes_max,
+            closed_subs_bytes: 0,
+            dropped: 0,
+            punts: 0,
+            urgent: false,
+        }
+    }
+
+    /// Adds an event.
+    pub fn push(&mut self, mut event: Event) {
+        self.urgent |= !matches!(event, Event::Admitted { .. } | Event::Closed { .. });
+        match &mut event {
+            Event::Closed { sub_views, .. } => {
+                if self.closed_subs_bytes >= self.droppable_bytes_max {
+                    sub_views.clear();
+                }
+                self.closed_subs_bytes += subs_bytes(sub_views);
+                self.reliable.push_back(event);
+            }
+            Event::Connect { .. } | Event::PeerInfo { .. } | Event::PeerError { .. } => {
+                self.punts += 1;
+                self.reliable.push_back(event);
+            }
+            Event::Admitted { .. } | Event::Interest { .. } => self.reliable.push_back(event),
+            _ if self.droppable.len() >= self.droppable_max || self.droppable_bytes >= self.droppable_bytes_max => {
+                self.dropped += 1;
+            }
+            _ => {
+                self.droppable_bytes += event.payload_bytes();
+                self.droppable.push_back(event);
+            }
+        }
+    }
+
+    /// Removes the next event, reliable events first.
+    pub fn pop(&mut self) -> Option<Event> {
+        if let Some(event) = self.reliable.pop_front() {
+            if let Event::Closed { sub_views, .. } = &event {
+                self.closed_subs_bytes -= subs_bytes(sub_views);
+            }
+            return Some(event);
+        }
+        let event = self.droppable.pop_front()?;
+        self.droppable_bytes -= event.payload_bytes();
+        Some(event)
+    }
+
+    /// Returns true if the control plane should be woken now. Admission and close events can be delayed and batched.
+    pub fn is_urgent(&self) -> bool {
+        self.urgent && !self.is_empty()
+    }
+
+    /// Returns the total number of frames passed to the control plane for a decision.
+    pub fn punts(&self) -> u64 {
+        self.punts
+    }
+
+    /// Returns the number of queued events.
+    pub fn len(&self) -> usize {
+        self.reliable.len() + self.droppable.len()
+    }
+
+    /// Returns true if no events are queued.
+    pub fn is_empty(&self) -> bool {
+        self.reliable.is_empty() && self.droppable.is_empty()
+    }
+
+    /// Moves all events from `other` into this queue, subject to its limits.
+    pub fn append(&mut self, other: &mut EventQueue) {
+        while let Some(event) = other.pop() {
+            self.push(event);
+        }
+        other.urgent = false;
+        self.dropped += std::mem::take(&mut other.dropped);
+    }
+
+    /// Returns the total number of dropped events.
+    pub fn dropped(&self) -> u64 {
+        self.dropped
+    }
+}
+
+/// Returns the memory used by `views`.
+fn subs_bytes(views: &[SubView]) -> usize {
+    views
+        .iter()
+        .map(|view| std::mem::size_of::<SubView>() + view.subject.len() + view.queue.len() + view.sid.len())
+        .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(bytes: usize) -> Event {
+        let body = vec![0; bytes].into();
+        Event::Deliver {
+            tag: 1,
+            account: 0,
+            from: 1,
+            subject: Box::default(),
+            reply: Box::default(),
+            header_bytes: 0,
+            body,
+        }
+    }
+
+    #[test]
+    fn droppable_events_respect_byte_limit() {
+        let mut events = EventQueue::new(100, 1000);
+        for _ in 0..10 {
+            events.push(message(400));
+        }
+        assert_eq!(events.dropped(), 7);
+        while events.pop().is_some() {}
+        events.push(message(2000));
+        events.push(message(1));
+        assert_eq!((events.dropped(), events.droppable_bytes), (8, 2000));
+        assert!(events.pop().is_some() && events.pop().is_none());
+        assert_eq!(events.droppable_bytes, 0);
+    }
+
+    #[test]
+    fn close_events_omit_subscriptions_over_byte_limit() {
+        let mut events = EventQueue::new(1, 1000);
+        let view = SubView {
+            cid: 1,
+            account: 0,
+            subject: vec![b'a'; 400].into(),
+            queue: Box::default(),
+            sid: Box::default(),
+            delivered: 0,
+            max: 0,
+        };
+        let closed = || Event::Closed {
+            cid: 1,
+            account: 0,
+            reason: CloseReason::ClientClosed,
+            detail: Box::default(),
+            traffic: Traffic::default(),
+            subs: 1,
+            sub_views: vec![view.clone()],
+            pending: 0,
+            opened_ns: 0,
+            last_in_ns: 0,
+            rtt_ns: 0,
+            stalls: 0,
+            metadata: Box::default(),
+            accept_info: None,
+        };
+        for _ in 0..10 {
+            events.push(closed());
+        }
+        let has_subs = |event| matches!(event, Event::Closed { sub_views, .. } if !sub_views.is_empty());
+        assert_eq!(std::iter::from_fn(|| events.pop()).filter(|event| has_subs(event.clone())).count(), 3);
+        assert_eq!(events.closed_subs_bytes, 0);
+        events.push(closed());
+        assert!(events.pop().is_some_and(has_subs));
+    }
+
+    #[test]
+    fn reliable_events_are_never_dropped() {
+        let mut events = EventQueue::new(1, 1);
+        let mut other = EventQueue::new(1, 1);
+        for cid in 0..100 {
+            let json = Box::default();
+            other.push(Event::Connect { cid, json, accept_info: None });
+            other.push(message(1));
+        }
+        events.append(&mut other);
+        assert_eq!(events.dropped(), 99);
+        assert_eq!(std::iter::from_fn(|| events.pop()).count(), 101);
+    }
+}

@@ -1,0 +1,88 @@
+//! The in-flight message and helpers that encode it.
+
+use crate::protocol::conn_kind::ConnKind;
+
+/// A message being delivered.
+#[derive(Clone, Copy)]
+pub(crate) struct Message<'a> {
+    pub from: u32,
+    pub from_cid: u64,
+    pub from_kind: ConnKind,
+    /// Cluster ID of the originating leafnode; 0 if there is none.
+    pub cluster: u32,
+    /// Queue groups listed by the sending server. `None` delivers to all groups.
+    pub queue_filter: Option<&'a [u8]>,
+    pub echo: bool,
+    /// The message may be stream output, so it must not be executed as a JetStream API request.
+    pub is_stream_output: bool,
+    pub account: u32,
+    pub subject: &'a [u8],
+    pub reply: &'a [u8],
+    /// The full `_GR_.` reply subject, if the prefix was stripped from `reply`.
+    pub gateway_reply: &'a [u8],
+    /// Prefix to add to the reply subject when forwarding to a gateway.
+    pub reply_prefix: &'a [u8],
+    pub header_bytes: Option<usize>,
+    pub sizes: &'a [u8],
+    pub body: &'a [u8],
+    /// `[reply ]sizes\r\nbody\r\n`
+    pub tail: &'a [u8],
+    /// Offset of `tail` in the input buffer, if it can be borrowed instead of copied.
+    pub borrow_at: Option<usize>,
+    pub now_ns: u64,
+}
+
+impl<'a> Message<'a> {
+    /// Builds an empty message for testing where a publish would be delivered.
+    pub(crate) fn probe(from: u32, account: u32, subject: &'a [u8], from_kind: ConnKind) -> Self {
+        Self {
+            from,
+            from_cid: 0,
+            from_kind,
+            cluster: 0,
+            queue_filter: None,
+            is_stream_output: false,
+            echo: true,
+            account,
+            subject,
+            reply: &[],
+            gateway_reply: &[],
+            reply_prefix: &[],
+            header_bytes: None,
+            sizes: &[],
+            body: &[],
+            tail: &[],
+            borrow_at: None,
+            now_ns: 0,
+        }
+    }
+
+    /// Returns true for a response to a service import request.
+    pub(crate) fn is_service_reply(&self) -> bool {
+        self.subject.starts_with(b"_R_.")
+    }
+}
+
+pub(crate) fn push_tail(out: &mut Vec<u8>, reply: &[u8], sizes: &[u8], body: &[u8]) {
+    if !reply.is_empty() {
+        out.extend_from_slice(reply);
+        out.push(b' ');
+    }
+    // Normalize the whitespace between the sizes to one space.
+    let mut parts = sizes.split(|&b| b == b' ' || b == b'\t').filter(|part| !part.is_empty());
+    if let Some(first) = parts.next() {
+        out.extend_from_slice(first);
+    }
+    for part in parts {
+        out.push(b' ');
+        out.extend_from_slice(part);
+    }
+    out.extend_from_slice(b"\r\n");
+    out.extend_from_slice(body);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Returns true if the whitespace-separated list `queues` contains `queue`.
+pub(crate) fn lists_queue(queues: &[u8], queue: &[u8]) -> bool {
+    queues.split(|&b| b == b' ' || b == b'\t').any(|name| name == queue)
+}

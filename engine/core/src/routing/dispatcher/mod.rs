@@ -1,0 +1,440 @@
+//! Local delivery and queue member selection. A frame consists of the prefix precomputed in the match result and the
+//! tail taken directly from the input.
+
+mod remote;
+
+use crate::cluster::Leafnodes;
+use crate::connections::{
+    push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub, Subscriptions, LINK_PENDING_MAX,
+    YIELD_BYTES,
+};
+use crate::imports::without_request_info;
+use crate::monitoring::{Direction, Event, EventQueue};
+use crate::protocol::errors::CloseReason;
+use crate::protocol::{lists_queue, ConnKind, Message, ReplyMap};
+use crate::role_link::stream_input::Record;
+use crate::role_link::{JetStreamLink, RouterLink};
+use crate::routing::consumer_delivery::ConsumerDelivery;
+use crate::routing::forwarding_rules::{can_forward, is_hop_allowed, queue_tier, QueueTier, FALLBACK_TIERS};
+use crate::routing::message_trace::MessageTrace;
+use crate::settings::Settings;
+use crate::subjects::reserved::is_delivery;
+use crate::subjects::sublist::{MatchResult, QueueGroup, RemoteMembers, Target};
+use crate::util::hash::Rng;
+use crate::util::slab::Slab;
+
+/// Delivers one message to the receivers in its match result.
+pub(crate) struct Dispatcher<'a> {
+    conns: &'a mut Slab<Conn>,
+    subs: &'a mut Subscriptions,
+    output: &'a mut Output,
+    events: &'a mut EventQueue,
+    router: &'a mut RouterLink,
+    jetstream: &'a mut JetStreamLink,
+    settings: &'a Settings,
+    /// Scratch buffer for the control line prefix of a consumer delivery.
+    line: &'a mut Vec<u8>,
+    leafnodes: &'a Leafnodes,
+    tracing: &'a mut Option<Box<MessageTrace>>,
+    outcome: FanOut,
+}
+
+impl<'a> Dispatcher<'a> {
+    #[inline]
+    pub(crate) fn new(
+        conns: &'a mut Connections,
+        subs: &'a mut Subscriptions,
+        leafnodes: &'a Leafnodes,
+        jetstream: &'a mut JetStreamLink,
+        router: &'a mut RouterLink,
+        tracing: &'a mut Option<Box<MessageTrace>>,
+        line: &'a mut Vec<u8>,
+    ) -> Self {
+        let (conns, output, events, settings) = conns.for_delivery();
+        Self {
+            conns,
+            subs,
+            output,
+            events,
+            router,
+            jetstream,
+            settings,
+            line,
+            leafnodes,
+            tracing,
+            outcome: FanOut::default(),
+        }
+    }
+
+    /// Delivers `local` to local subscribers and `message` to other servers.
+    #[inline]
+    pub(crate) fn fan_out(
+        mut self,
+        local: &Message<'_>,
+        message: &Message<'_>,
+        matched: &MatchResult,
+        rng: &mut Rng,
+    ) -> FanOut {
+        self.outcome.throttled = matched.throttled;
+        if let Some(tracing) = self.tracing {
+            tracing.enter(message.account, message.subject);
+        }
+        let mut delivered = 0;
+        for target in &matched.plain {
+            delivered += u64::from(self.deliver(local, matched, target));
+        }
+        let mut remote_queues = Vec::new();
+        for queue in &matched.queues {
+            if message.queue_filter.is_some_and(|queues| !lists_queue(queues, &queue.name)) {
+                continue;
+            }
+            match self.deliver_to_queue(local, matched, queue, rng) {
+                QueueChoice::Local => delivered += 1,
+                QueueChoice::Peer(peer) => remote_queues.push((peer, &*queue.name)),
+                QueueChoice::NoMember => {}
+            }
+        }
+        for (peer, at) in matched.peers.iter().zip(0..) {
+            let interested = peer.plain || (peer.draining && message.from_kind != ConnKind::Client);
+            let plain = interested && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
+            if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
+                let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
+                delivered += u64::from(self.forward(message, matched.peer_prefix(peer), peer, queues));
+            }
+        }
+        self.output.flush_if_over_budget();
+        FanOut { receivers: delivered, ..self.outcome }
+    }
+
+    /// Selects one member of a queue group. Members across the cluster are equally likely, except that a message from a
+    /// route stays local if possible.
+    #[inline]
+    fn deliver_to_queue(
+        &mut self,
+        message: &Message<'_>,
+        matched: &MatchResult,
+        queue: &QueueGroup,
+        rng: &mut Rng,
+    ) -> QueueChoice {
+        let members = queue.members.len() as u32;
+        if queue.remote.is_empty() {
+            let start = if members > 1 { rng.below(members) } else { 0 };
+            let delivered = self.deliver_one(message, matched, queue, start as usize);
+            return if delivered { QueueChoice::Local } else { QueueChoice::NoMember };
+        }
+        let cluster_weight = RemoteCandidates::new(self.conns, message, (matched, queue), QueueTier::Cluster).weight;
+        let start = rng.below(members.saturating_add(cluster_weight).max(1));
+        if start < members && self.deliver_one(message, matched, queue, start as usize) {
+            return QueueChoice::Local;
+        }
+        let in_cluster = RemoteCandidates::new(self.conns, message, (matched, queue), QueueTier::Cluster);
+        let fallbacks =
+            FALLBACK_TIERS.iter().map(|&tier| RemoteCandidates::new(self.conns, message, (matched, queue), tier));
+        std::iter::once(in_cluster)
+            .chain(fallbacks)
+            .find_map(|candidates| candidates.choose(rng))
+            .map_or(QueueChoice::NoMember, QueueChoice::Peer)
+    }
+
+    /// Delivers to the first local member that accepts the message, starting at `start` and wrapping around.
+    fn deliver_one(&mut self, message: &Message<'_>, matched: &MatchResult, queue: &QueueGroup, start: usize) -> bool {
+        let (before, from) = queue.members.split_at(start.min(queue.members.len()));
+        from.iter().chain(before).any(|target| self.deliver(message, matched, target))
+    }
+
+    /// Queues the message for one subscription. Returns false if it was skipped.
+    #[inline]
+    fn deliver(&mut self, message: &Message<'_>, matched: &MatchResult, target: &Target) -> bool {
+        let Some(conn) = self.conns.get_mut(target.conn) else { return false };
+        if conn.closing.is_some() || (target.conn == message.from && !message.echo) {
+            return false;
+        }
+        let Some((sub, exhausted)) = self.subs.for_delivery(target.sub) else { return false };
+        if sub.filtered && is_denied(conn, sub, delivered_subject(matched, target, sub)) {
+            return false;
+        }
+        let delivery = ConsumerDelivery::from_message(message);
+        let filters = sub.filtered || conn.filters_deliveries;
+        if filters && delivery.as_ref().is_some_and(|delivery| is_denied(conn, sub, delivery.subject)) {
+            return false;
+        }
+        if sub.max != 0 && sub.delivered >= sub.max {
+            return false;
+        }
+        if let Some(tracing) = &mut *self.tracing {
+            tracing.record_egress(conn.admission.cid, sub, message.subject, delivered_subject(matched, target, sub));
+            if tracing.trace_only {
+                return true;
+            }
+        }
+        sub.delivered += 1;
+        if sub.max != 0 && sub.delivered >= sub.max {
+            exhausted.push(target.sub);
+            if self.settings.debug_events && conn.kind == ConnKind::Client {
+                let (cid, max) = (conn.admission.cid, sub.max);
+                self.events.push(Event::AutoUnsubscribed { cid, sid: sub.sid.clone(), max });
+            }
+        }
+        if matches!(conn.kind, ConnKind::Internal | ConnKind::Streams) {
+            self.deliver_internal(message, matched, target);
+            return true;
+        }
+        // With stalling disabled, drop the message for a slow subscriber.
+        if self.settings.no_stall
+            && message.from_kind == ConnKind::Client
+            && conn.kind == ConnKind::Client
+            && is_nearly_full(conn.pending(), self.settings.pending_max)
+        {
+            return false;
+        }
+        if !message.gateway_reply.is_empty() {
+            let reply_map = conn.gateway_replies.get_or_insert_with(|| Box::new(ReplyMap::new(message.from_cid)));
+            reply_map.insert(message.reply, message.gateway_reply, message.now_ns);
+        }
+        self.output.ensure_buffer(&mut conn.out);
+        let unwrapped = delivery.as_ref().map(|delivery| delivery.message(message));
+        let message = unwrapped.as_ref().unwrap_or(message);
+        let prefix =
+            delivery.as_ref().map_or_else(|| matched.prefix(target), |delivery| delivery.prefix(sub, self.line));
+        let reply = delivery.as_ref().map_or(&[][..], |delivery| delivery.reply);
+        let mut body_bytes = message.body.len();
+        match message.header_bytes {
+            None => {
+                conn.out.push(prefix.get(1..).unwrap_or(&[]));
+                conn.out.push(reply);
+                push_rest(conn, message);
+            }
+            Some(0) => {
+                conn.out.push(prefix.get(1..).unwrap_or(&[]));
+                push_without_header(conn, message, message.reply, 0);
+            }
+            Some(_) if conn.admission.options.headers => {
+                conn.out.push(prefix);
+                conn.out.push(reply);
+                push_rest(conn, message);
+            }
+            Some(header_bytes) => {
+                conn.out.push(prefix.get(1..).unwrap_or(&[]));
+                push_without_header(conn, message, message.reply, header_bytes);
+                body_bytes -= header_bytes.min(body_bytes);
+            }
+        }
+        self.output.add_unflushed(if message.borrow_at.is_some() {
+            prefix.len()
+        } else {
+            prefix.len() + message.tail.len()
+        });
+        conn.traffic.out_msgs += 1;
+        conn.traffic.out_bytes += body_bytes as u64;
+        if conn.kind != ConnKind::Link {
+            self.outcome.out_msgs += 1;
+            self.outcome.out_bytes += body_bytes as u64;
+        }
+        if let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| !message.reply.is_empty()) {
+            if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(message.reply)) {
+                conn.reply_grants.get_or_insert_default().grant(message.reply, spec, message.now_ns as i64);
+            }
+        }
+        self.output.mark_dirty(conn, target.conn);
+        if self.settings.trace {
+            self.events.push(trace_delivery(self.settings, message, conn, prefix));
+        }
+        let pending_max = self.settings.pending_max;
+        let pending = conn.pending();
+        if pending > YIELD_BYTES.min(pending_max / 2) {
+            // Count only new output, so that one subscriber's backlog does not force extra flushes for all others.
+            let old = conn.backlog_pending + conn.in_flight;
+            self.output.flush_if(pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2));
+            if conn.kind == ConnKind::Link && pending <= LINK_PENDING_MAX {
+                return true;
+            }
+            if pending > pending_max {
+                self.output.close_later(target.conn, CloseReason::SlowConsumerPendingBytes);
+            } else if is_nearly_full(pending, pending_max) {
+                self.output.stall_if(!self.settings.no_stall);
+            }
+        }
+        true
+    }
+
+    fn deliver_internal(&mut self, message: &Message<'_>, matched: &MatchResult, target: &Target) {
+        let Some(sub) = self.subs.get(target.sub) else { return };
+        let tag = parse_tag(&sub.sid);
+        let subject = delivered_subject(matched, target, sub);
+        // Internal subscribers have no reply map and respond to the `_GR_.` subject directly.
+        let reply = if message.gateway_reply.is_empty() || is_delivery(message.reply) {
+            message.reply
+        } else {
+            message.gateway_reply
+        };
+        let header_bytes = message.header_bytes.unwrap_or(0);
+        let is_streams = self.conns.get(target.conn).is_some_and(|conn| conn.kind == ConnKind::Streams);
+        if let Some(tag) = u32::try_from(tag).ok().filter(|_| is_streams) {
+            let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
+            // Streams do not store the `Nats-Request-Info` header added by a service import.
+            let stripped = without_request_info(headers);
+            let headers = stripped.as_deref().unwrap_or(headers);
+            self.router.enqueue(sub.account, &Record { tag, subject, reply, headers, payload });
+            return;
+        }
+        self.events.push(Event::Deliver {
+            tag,
+            account: sub.account,
+            from: message.from_cid,
+            subject: subject.into(),
+            reply: reply.into(),
+            header_bytes,
+            body: message.body.into(),
+        });
+    }
+}
+
+/// The outcome of selecting a queue group member.
+pub(crate) enum QueueChoice {
+    /// Delivered to a local member.
+    Local,
+    /// To be forwarded to the peer with this index.
+    Peer(u32),
+    /// No member is eligible.
+    NoMember,
+}
+
+/// The eligible remote members of a queue group in one tier.
+struct RemoteCandidates<'a> {
+    conns: &'a Slab<Conn>,
+    message: &'a Message<'a>,
+    matched: &'a MatchResult,
+    queue: &'a QueueGroup,
+    tier: QueueTier,
+    /// Total number of members.
+    weight: u32,
+}
+
+impl<'a> RemoteCandidates<'a> {
+    fn new(
+        conns: &'a Slab<Conn>,
+        message: &'a Message<'a>,
+        (matched, queue): (&'a MatchResult, &'a QueueGroup),
+        tier: QueueTier,
+    ) -> Self {
+        let mut candidates = Self { conns, message, matched, queue, tier, weight: 0 };
+        candidates.weight = candidates.members().fold(0, |sum: u32, (_, weight)| sum.saturating_add(weight));
+        candidates
+    }
+
+    fn members(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
+        let is_eligible = |remote: &&RemoteMembers| {
+            let cluster = self.message.cluster;
+            if cluster != 0 && remote.origin == Some(cluster) {
+                return false;
+            }
+            self.matched.peers.get(remote.peer as usize).is_some_and(|peer| {
+                let tier = queue_tier(self.message.from_kind, peer.kind, self.message.is_service_reply());
+                // Members on another server's leafnode rank no higher than those on a local leafnode.
+                let tier = tier.map(|tier| if remote.origin.is_some() { tier.max(QueueTier::Leafnode) } else { tier });
+                let prefix = self.matched.peer_prefix(peer);
+                let conn = self.conns.get(peer.conn);
+                tier == Some(self.tier) && conn.is_some_and(|conn| can_forward(conn, self.message, peer, prefix))
+            })
+        };
+        self.queue.remote.iter().filter(is_eligible).map(|remote| (remote.peer, remote.weight))
+    }
+
+    /// Picks a peer index at random, weighted by member count. For gateways, picks the lowest RTT.
+    ///
+    /// On a second hop, prefers peers without plain interest: the others already have the message and would deliver it
+    /// twice.
+    fn choose(&self, rng: &mut Rng) -> Option<u32> {
+        if self.tier == QueueTier::Gateway {
+            let rtt = |peer: &u32| {
+                let conn = self.matched.peers.get(*peer as usize).and_then(|peer| self.conns.get(peer.conn));
+                conn.map_or(0, |conn| conn.rtt_ns)
+            };
+            return self.members().map(|(peer, _)| peer).min_by_key(rtt);
+        }
+        let is_queue_only =
+            |&(peer, _): &(u32, u32)| self.matched.peers.get(peer as usize).is_some_and(|peer| !peer.plain);
+        let prefer_queue_only =
+            self.tier == QueueTier::SecondHop && self.members().any(|member| is_queue_only(&member));
+        let fits = |member: &(u32, u32)| !prefer_queue_only || is_queue_only(member);
+        let weight = self.members().filter(fits).fold(0, |sum: u32, (_, weight)| sum.saturating_add(weight));
+        let mut at = rng.below(weight.max(1));
+        for (peer, weight) in self.members().filter(fits) {
+            if at < weight {
+                return Some(peer);
+            }
+            at -= weight;
+        }
+        None
+    }
+}
+
+/// The result of delivering one message.
+#[derive(Default)]
+pub(crate) struct FanOut {
+    pub receivers: u64,
+    /// The message went to a backlogged stream or role link.
+    pub throttled: bool,
+    pub out_msgs: u64,
+    pub out_bytes: u64,
+    pub routed_msgs: u64,
+    pub routed_bytes: u64,
+}
+
+/// Parses the tag from an internal subscription's sid, which is `tag` or `tag:...`.
+fn parse_tag(sid: &[u8]) -> u64 {
+    let digits = sid.iter().take_while(|byte| byte.is_ascii_digit());
+    digits.fold(0, |tag: u64, digit| tag.wrapping_mul(10).wrapping_add(u64::from(digit - b'0')))
+}
+
+/// Returns true if a receiver's pending output is high enough to stall publishers.
+#[inline]
+pub(crate) fn is_nearly_full(pending: usize, pending_max: usize) -> bool {
+    pending > pending_max / 4 * 3
+}
+
+/// Returns the subject as seen in the subscriber's account.
+pub(crate) fn delivered_subject<'a>(matched: &'a MatchResult, target: &Target, sub: &Sub) -> &'a [u8] {
+    let prefix = matched.prefix(target);
+    prefix.get(b"HMSG ".len()..prefix.len().saturating_sub(sub.sid.len() + 2)).unwrap_or(&[])
+}
+
+#[inline]
+pub(crate) fn is_denied(conn: &Conn, sub: &Sub, subject: &[u8]) -> bool {
+    conn.admission
+        .permissions
+        .as_ref()
+        .is_some_and(|permissions| permissions.denies_delivery(subject, sub.queue.as_deref()))
+}
+
+#[inline]
+fn push_rest(conn: &mut Conn, message: &Message<'_>) {
+    match message.borrow_at {
+        Some(at) => conn.out.push_borrowed(at, message.tail.len()),
+        None => conn.out.push(message.tail),
+    }
+}
+
+/// Builds the protocol trace event for a message as this subscriber receives it.
+#[cold]
+fn trace_delivery(settings: &Settings, message: &Message<'_>, conn: &Conn, prefix: &[u8]) -> Event {
+    let plain = prefix.get(1..).unwrap_or(&[]);
+    let header_bytes = message.header_bytes.filter(|&bytes| bytes > 0);
+    let (start, sizes, header_bytes, body) = match (message.header_bytes, header_bytes) {
+        (Some(_), Some(_)) if conn.admission.options.headers => {
+            (prefix, message.sizes.to_vec(), header_bytes, message.body)
+        }
+        (Some(bytes), _) => {
+            let body = message.body.get(bytes..).unwrap_or(&[]);
+            (plain, body.len().to_string().into_bytes(), None, body)
+        }
+        _ => (plain, message.sizes.to_vec(), None, message.body),
+    };
+    let separator: &[u8] = if message.reply.is_empty() { b"" } else { b" " };
+    Event::Trace {
+        cid: conn.admission.cid,
+        direction: Direction::Out,
+        line: traced_line([start, message.reply, separator, &sizes].concat()),
+        body: traced_body(settings, header_bytes, body),
+    }
+}

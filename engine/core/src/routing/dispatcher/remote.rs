@@ -1,0 +1,183 @@
+//! Forwarding to other servers. Each receives one copy of a message, with the queue groups that it should deliver to.
+
+use crate::connections::{push_without_header, traced_body, traced_line, Conn, LINK_PENDING_MAX, YIELD_BYTES};
+use crate::monitoring::{Direction, Event};
+use crate::protocol::errors::CloseReason;
+use crate::protocol::{ConnKind, Message};
+use crate::role_link::{LINK_BACKLOG_BYTES, ROUTE_BACKLOG_BYTES};
+use crate::routing::dispatcher::{is_nearly_full, Dispatcher};
+use crate::routing::forwarding_rules::can_forward;
+use crate::settings::Settings;
+use crate::subjects::reserved::is_delivery;
+use crate::subjects::sublist::PeerTarget;
+
+impl Dispatcher<'_> {
+    /// Queues a message for a remote server, listing the queue groups selected for it. Returns false if it was skipped
+    /// or dropped.
+    pub(super) fn forward<'q>(
+        &mut self,
+        message: &Message<'_>,
+        prefix: &[u8],
+        peer: &PeerTarget,
+        queues: impl Iterator<Item = &'q [u8]> + Clone,
+    ) -> bool {
+        let Some(conn) = self.conns.get_mut(peer.conn) else { return false };
+        if !can_forward(conn, message, peer, prefix) {
+            return false;
+        }
+        if self.tracing.as_ref().is_some_and(|tracing| tracing.trace_only) {
+            return true;
+        }
+        let is_link = conn.kind.is_role_link();
+        if is_link && conn.pending() > LINK_PENDING_MAX {
+            let reason = "a message because the role is not reading";
+            if let Some(event) = self.output.record_drop(conn.admission.cid, reason, message.now_ns) {
+                self.events.push(event);
+            }
+            return false;
+        }
+        self.output.ensure_buffer(&mut conn.out);
+        let stripped = message.header_bytes.filter(|&bytes| bytes == 0 || !conn.admission.options.headers);
+        // A leafnode message sent over a route carries its origin cluster and always has a header size.
+        let supports_origin = conn.kind.is_route() && conn.admission.origin_support.clustered;
+        let origin = self.leafnodes.cluster_name(message.cluster).filter(|_| supports_origin);
+        let start = origin.map(|origin| [b"LMSG ", origin, b" ", prefix.get(5..).unwrap_or(&[])].concat());
+        let prefix = start.as_deref().unwrap_or(prefix);
+        if message.header_bytes.is_some() && stripped.is_none() && origin.is_none() {
+            conn.out.push(b"H");
+            conn.out.push(prefix.get(1..).unwrap_or(&[]));
+        } else {
+            conn.out.push(prefix);
+        }
+        let reply_prefix = if peer.kind == ConnKind::GatewayOut { message.reply_prefix } else { &[] };
+        if self.settings.trace && !is_link {
+            let names: Vec<&[u8]> = queues.clone().collect();
+            self.events.push(trace_forward(
+                self.settings,
+                message,
+                conn,
+                &[reply_prefix, message.reply].concat(),
+                (prefix, names.as_slice(), stripped),
+            ));
+        }
+        let mut reply = message.reply;
+        let mut listed = false;
+        for queue in queues {
+            if !listed && reply.is_empty() {
+                conn.out.push(b"| ");
+            } else if !listed {
+                conn.out.push(b"+ ");
+                conn.out.push(reply_prefix);
+                conn.out.push(reply);
+                conn.out.push(b" ");
+            }
+            listed = true;
+            conn.out.push(queue);
+            conn.out.push(b" ");
+        }
+        // If queue groups were listed, the reply subject has already been written.
+        let skipped = if listed && !reply.is_empty() { reply.len() + 1 } else { 0 };
+        if listed {
+            reply = &[];
+        } else if !reply.is_empty() {
+            conn.out.push(reply_prefix);
+        }
+        let mut skipped = skipped;
+        if origin.is_some() && (message.header_bytes.is_none() || stripped.is_some()) {
+            if !reply.is_empty() {
+                conn.out.push(reply);
+                conn.out.push(b" ");
+                skipped = reply.len() + 1;
+                reply = &[];
+            }
+            conn.out.push(b"0 ");
+        }
+        let mut body_bytes = message.body.len();
+        match (stripped, message.borrow_at) {
+            (Some(header_bytes), _) => {
+                push_without_header(conn, message, reply, header_bytes);
+                body_bytes -= header_bytes.min(body_bytes);
+            }
+            (None, Some(at)) => conn.out.push_borrowed(at + skipped, message.tail.len() - skipped),
+            (None, None) => conn.out.push(message.tail.get(skipped..).unwrap_or(&[])),
+        }
+        self.output.add_unflushed(if message.borrow_at.is_some() {
+            prefix.len()
+        } else {
+            prefix.len() + message.tail.len()
+        });
+        conn.traffic.out_msgs += 1;
+        conn.traffic.out_bytes += body_bytes as u64;
+        if !is_link {
+            self.outcome.out_msgs += 1;
+            self.outcome.out_bytes += body_bytes as u64;
+            self.outcome.routed_msgs += 1;
+            self.outcome.routed_bytes += body_bytes as u64;
+        }
+        if let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| !message.reply.is_empty()) {
+            if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(message.reply)) {
+                conn.reply_grants.get_or_insert_default().grant(message.reply, spec, message.now_ns as i64);
+            }
+        }
+        self.output.mark_dirty(conn, peer.conn);
+        let pending_max = self.settings.pending_max;
+        let pending = conn.pending();
+        if pending > YIELD_BYTES.min(pending_max / 2) {
+            let old = conn.backlog_pending + conn.in_flight;
+            self.output.flush_if(pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2));
+            let is_slow_route =
+                pending > ROUTE_BACKLOG_BYTES && matches!(conn.kind, ConnKind::Route | ConnKind::Sibling);
+            if is_slow_route && message.from_kind == ConnKind::JetStream && is_delivery(message.reply) {
+                self.jetstream.record_slow_route(peer.conn);
+            }
+            if is_link {
+                if pending > LINK_BACKLOG_BYTES {
+                    self.jetstream.record_backlog(peer.conn);
+                    self.outcome.throttled = true;
+                }
+            } else if pending > LINK_PENDING_MAX.max(pending_max) {
+                self.output.close_later(peer.conn, CloseReason::SlowConsumerPendingBytes);
+            } else if is_nearly_full(pending, pending_max) {
+                self.output.stall_if(!self.settings.no_stall);
+            }
+        }
+        true
+    }
+}
+
+/// Builds the protocol trace event for a forwarded message. `stripped` is the header length if the headers were
+/// removed.
+#[cold]
+fn trace_forward(
+    settings: &Settings,
+    message: &Message<'_>,
+    conn: &Conn,
+    reply: &[u8],
+    (prefix, queues, stripped): (&[u8], &[&[u8]], Option<usize>),
+) -> Event {
+    let headers = message.header_bytes.filter(|_| stripped.is_none());
+    let body = message.body.get(stripped.unwrap_or(0)..).unwrap_or(&[]);
+    let mut line = if headers.is_some() { b"H".to_vec() } else { prefix.get(..1).unwrap_or(&[]).to_vec() };
+    line.extend_from_slice(prefix.get(1..).unwrap_or(&[]));
+    let mut args = queues.to_vec();
+    match (queues.is_empty(), reply.is_empty()) {
+        (true, true) => {}
+        (true, false) => args.push(reply),
+        (false, true) => args.insert(0, b"|"),
+        (false, false) => args.splice(0..0, [&b"+"[..], reply]).for_each(drop),
+    }
+    for arg in args {
+        line.extend_from_slice(arg);
+        line.push(b' ');
+    }
+    match stripped {
+        Some(_) => line.extend_from_slice(body.len().to_string().as_bytes()),
+        None => line.extend_from_slice(message.sizes),
+    }
+    Event::Trace {
+        cid: conn.admission.cid,
+        direction: Direction::Out,
+        line: traced_line(line),
+        body: traced_body(settings, headers, body),
+    }
+}

@@ -1,0 +1,121 @@
+//! Forwarding rules by source and destination connection.
+
+use crate::connections::Conn;
+use crate::protocol::{ConnKind, Message};
+use crate::subjects::sublist::PeerTarget;
+
+/// The tiers tried after `QueueTier::Cluster`, in order.
+pub(crate) const FALLBACK_TIERS: [QueueTier; 3] = [QueueTier::Leafnode, QueueTier::SecondHop, QueueTier::Gateway];
+
+/// Preference order of remote queue group members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum QueueTier {
+    /// Members in this cluster, weighted equally with local members.
+    Cluster,
+    /// Members on leafnodes, used if the cluster has none.
+    Leafnode,
+    /// Members that need a second route hop, used if no leafnode has any.
+    SecondHop,
+    /// Members in other clusters, used as a last resort.
+    Gateway,
+}
+
+/// Returns true if a non-queue message may be forwarded between these connection kinds.
+#[inline]
+pub(crate) fn is_hop_allowed(from: ConnKind, to: ConnKind, reply: bool) -> bool {
+    match (from, to) {
+        (_, ConnKind::Client | ConnKind::Internal | ConnKind::Link | ConnKind::Streams) => true,
+        (_, ConnKind::GatewayIn) => false,
+        (ConnKind::Route, ConnKind::Route) | (ConnKind::Sibling, ConnKind::Sibling) => false,
+        (ConnKind::Route, ConnKind::LeafHub) => reply,
+        (ConnKind::LeafHub, ConnKind::Route) => false,
+        (ConnKind::Route | ConnKind::GatewayIn | ConnKind::GatewayOut, ConnKind::GatewayOut) => false,
+        _ => true,
+    }
+}
+
+/// Returns the tier of a peer's queue members, or `None` if they are not eligible.
+#[inline]
+pub(crate) fn queue_tier(from: ConnKind, to: ConnKind, reply: bool) -> Option<QueueTier> {
+    match (from, to) {
+        (ConnKind::Route, ConnKind::Route) | (ConnKind::Sibling, ConnKind::Sibling) => Some(QueueTier::SecondHop),
+        _ if !is_hop_allowed(from, to, reply) => None,
+        (_, ConnKind::Route | ConnKind::Sibling | ConnKind::JetStream) => Some(QueueTier::Cluster),
+        (_, ConnKind::LeafSpoke | ConnKind::LeafHub) => Some(QueueTier::Leafnode),
+        (_, ConnKind::GatewayOut) => Some(QueueTier::Gateway),
+        _ => None,
+    }
+}
+
+/// Returns true if a message may be forwarded to `peer`. It is never sent back to its sender or origin cluster, and
+/// leafnode permissions must allow the subject in `prefix`.
+pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget, prefix: &[u8]) -> bool {
+    // The JetStream link does get its own messages, because one stream may store another's output.
+    let is_echo = peer.conn == message.from && peer.kind != ConnKind::JetStream;
+    if conn.closing.is_some() || is_echo || (peer.cluster != 0 && peer.cluster == message.cluster) {
+        return false;
+    }
+    let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| conn.kind.is_leaf()) else { return true };
+    let subject = prefix.get(b"LMSG ".len()..prefix.len().saturating_sub(1)).unwrap_or(&[]);
+    permissions.can_subscribe(subject, None) || subject.starts_with(b"_R_.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FROM: [ConnKind; 5] =
+        [ConnKind::Client, ConnKind::Route, ConnKind::LeafSpoke, ConnKind::LeafHub, ConnKind::GatewayIn];
+
+    fn all(to: ConnKind, reply: bool) -> [bool; 5] {
+        FROM.map(|from| is_hop_allowed(from, to, reply))
+    }
+
+    #[test]
+    fn clients_receive_from_all_sources() {
+        assert_eq!(all(ConnKind::Client, false), [true; 5]);
+    }
+
+    #[test]
+    fn one_hop_within_a_cluster() {
+        assert_eq!(all(ConnKind::Route, false), [true, false, true, false, true]);
+    }
+
+    #[test]
+    fn leafnodes_receive_from_all_sources() {
+        assert_eq!(all(ConnKind::LeafSpoke, false), [true; 5]);
+    }
+
+    #[test]
+    fn hub_receives_only_service_replies_from_routes() {
+        assert_eq!(all(ConnKind::LeafHub, false), [true, false, true, true, true]);
+        assert_eq!(all(ConnKind::LeafHub, true), [true; 5]);
+    }
+
+    #[test]
+    fn roles_follow_client_rules() {
+        let all_from = |from| FROM.map(|to| (is_hop_allowed(from, to, false), queue_tier(from, to, false)));
+        for role in [ConnKind::JetStream, ConnKind::Sibling] {
+            assert_eq!(all_from(role), all_from(ConnKind::Client));
+            assert_eq!(all(role, false), [true; 5]);
+        }
+        assert!(!is_hop_allowed(ConnKind::Sibling, ConnKind::Sibling, false));
+    }
+
+    #[test]
+    fn one_hop_between_clusters() {
+        assert_eq!(all(ConnKind::GatewayOut, false), [true, false, true, true, false]);
+        assert_eq!(all(ConnKind::GatewayIn, false), [false; 5]);
+    }
+
+    #[test]
+    fn queue_tiers_prefer_nearby_members() {
+        assert_eq!(FROM.map(|from| queue_tier(from, ConnKind::Route, false)), {
+            use QueueTier::{Cluster, SecondHop};
+            [Some(Cluster), Some(SecondHop), Some(Cluster), None, Some(Cluster)]
+        });
+        assert_eq!(queue_tier(ConnKind::Client, ConnKind::LeafSpoke, false), Some(QueueTier::Leafnode));
+        assert_eq!(queue_tier(ConnKind::Client, ConnKind::GatewayOut, false), Some(QueueTier::Gateway));
+        assert_eq!(queue_tier(ConnKind::GatewayIn, ConnKind::GatewayOut, false), None);
+    }
+}

@@ -1,0 +1,15 @@
+//! Finds the receivers of a message and queues it for them.
+
+mod consumer_delivery;
+mod dispatcher;
+mod forwarding_rules;
+mod matcher;
+mod message_trace;
+mod publish_batch;
+mod service_requests;
+
+pub(crate) use dispatcher::Dispatcher;
+pub(crate) use matcher::Matcher;
+pub(crate) use message_trace::{parse_trace_request, MessageTrace, TraceRequest};
+pub(crate) use publish_batch::BatchPublisher;
+pub(crate) use service_requests::{report_latency, ServiceRequests};

@@ -1,0 +1,161 @@
+//! Compiled publish and subscribe permissions.
+//!
+//! [`Permissions`] is immutable, so all connections of a user share one instance. A reload compiles a new one and
+//! rechecks existing subscriptions with [`Permissions::can_subscribe`]. Response permissions ([`ReplyGrants`]) change
+//! per message and are stored on the connection.
+//!
+//! Deny overrides allow. `publish_allow: Some([])` allows nothing; like nats-server, the config loader converts an
+//! empty list to `None`. A subject with an empty token matches no entry.
+//!
+//! The caller applies account mappings first and rejects reserved prefixes such as `_GR_.`.
+
+mod replies;
+mod rules;
+
+use std::fmt;
+
+pub use replies::{ReplyGrants, REPLIES_BYTES_MAX, REPLIES_MAX};
+
+use crate::subjects::subject;
+use crate::util::quote::quoted;
+use rules::Rules;
+
+/// Default number of responses allowed per request.
+pub const RESPONSES_MAX_DEFAULT: i64 = 1;
+/// Default lifetime of a response permission, in nanoseconds.
+pub const RESPONSES_EXPIRES_NS_DEFAULT: i64 = 120_000_000_000;
+
+/// The `allow_responses` limits. Negative values mean unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ResponseSpec {
+    /// Publishes per delivered request.
+    pub max_msgs: i64,
+    /// Nanoseconds after the delivery of the request.
+    pub expires_ns: i64,
+}
+
+impl ResponseSpec {
+    /// Replaces zeros with the defaults.
+    fn with_defaults(self) -> Self {
+        Self {
+            max_msgs: if self.max_msgs == 0 { RESPONSES_MAX_DEFAULT } else { self.max_msgs },
+            expires_ns: if self.expires_ns == 0 { RESPONSES_EXPIRES_NS_DEFAULT } else { self.expires_ns },
+        }
+    }
+}
+
+/// A user's configured permissions. An allow list of `None` allows everything.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PermissionsSpec {
+    /// Allowed publish subjects.
+    pub publish_allow: Option<Vec<Vec<u8>>>,
+    /// Denied publish subjects, which override the allow list.
+    pub publish_deny: Vec<Vec<u8>>,
+    /// Allowed subscriptions: `subject` or `subject queue`.
+    pub subscribe_allow: Option<Vec<Vec<u8>>>,
+    /// Denied subscriptions: `subject` or `subject queue`.
+    pub subscribe_deny: Vec<Vec<u8>>,
+    /// Permission to respond to received requests.
+    pub responses: Option<ResponseSpec>,
+}
+
+/// An invalid [`PermissionsSpec`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PermissionsError {
+    /// An entry has an invalid subject.
+    Subject(Vec<u8>),
+    /// A subscribe entry has an invalid queue filter.
+    Queue(Vec<u8>),
+}
+
+impl fmt::Display for PermissionsError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Subject(text) => write!(f, "subject {} is not a valid subject", quoted(text)),
+            Self::Queue(text) => write!(f, "queue {} is not a valid queue", quoted(text)),
+        }
+    }
+}
+
+impl std::error::Error for PermissionsError {}
+
+/// A user's compiled permissions.
+#[derive(Debug)]
+pub struct Permissions {
+    publish_allow: Option<Rules>,
+    publish_deny: Rules,
+    subscribe_allow: Option<Rules>,
+    subscribe_deny: Rules,
+    responses: Option<ResponseSpec>,
+}
+
+impl Permissions {
+    /// Compiles the lists. With `responses` and no publish allow list, the user may publish only responses.
+    pub fn compile(spec: &PermissionsSpec) -> Result<Self, PermissionsError> {
+        let mut publish_allow = spec.publish_allow.as_deref().map(Rules::from_subjects).transpose()?;
+        if spec.responses.is_some() {
+            publish_allow.get_or_insert_with(Rules::default);
+        }
+        Ok(Self {
+            publish_allow,
+            publish_deny: Rules::from_subjects(&spec.publish_deny)?,
+            subscribe_allow: spec.subscribe_allow.as_deref().map(Rules::from_subscriptions).transpose()?,
+            subscribe_deny: Rules::from_subscriptions(&spec.subscribe_deny)?,
+            responses: spec.responses.map(ResponseSpec::with_defaults),
+        })
+    }
+
+    /// Returns true if publishing to the mapped `subject` is allowed. If not, [`ReplyGrants::consume`] may still allow
+    /// it.
+    #[inline]
+    pub fn can_publish(&self, subject: &[u8]) -> bool {
+        self.publish_allow.as_ref().is_none_or(|allow| allow.matches(subject)) && !self.publish_deny.matches(subject)
+    }
+
+    /// Returns true if the subscription is allowed. Wildcards in `subject` are matched as ordinary tokens, so `allow
+    /// a.*` admits `a.>` but not `*.b`. A subscription broader than a deny entry is allowed; see
+    /// [`Permissions::delivery_filter_needed`].
+    pub fn can_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        if let Some(allow) = &self.subscribe_allow {
+            let found = allow.find(subject, queue);
+            // For queue subscriptions, entries with a queue take precedence over plain entries.
+            let allowed = if queue.is_some() && found.queue_rules { found.queue } else { found.plain };
+            if !allowed {
+                return false;
+            }
+        }
+        let denied = self.subscribe_deny.find(subject, queue);
+        !(denied.plain || denied.queue)
+    }
+
+    /// Returns true if an allowed subscription could match a denied subject. Called once per subscription.
+    pub fn delivery_filter_needed(&self, subscription: &[u8]) -> bool {
+        subject::has_wildcard(subscription) && self.subscribe_deny.overlaps(subscription)
+    }
+
+    /// Returns true if a message must be withheld from a filtered subscription. `queue` is the subscription's queue
+    /// group.
+    #[inline]
+    pub fn denies_delivery(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        let denied = self.subscribe_deny.find(subject, queue);
+        denied.plain || denied.queue
+    }
+
+    /// Returns the response limits, with defaults applied.
+    pub fn responses(&self) -> Option<ResponseSpec> {
+        self.responses
+    }
+
+    /// Returns true if every publish is allowed.
+    pub fn unrestricted_publish(&self) -> bool {
+        self.publish_allow.is_none() && self.publish_deny.is_empty()
+    }
+
+    /// Returns true if no subscription is rejected or filtered.
+    pub fn unrestricted_subscribe(&self) -> bool {
+        self.subscribe_allow.is_none() && self.subscribe_deny.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests;

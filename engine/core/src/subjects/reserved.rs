@@ -1,0 +1,123 @@
+//! Subjects and queue groups that the router treats specially: internal traffic and the JetStream API.
+
+use crate::protocol::ConnKind;
+use crate::protocol::Message;
+
+/// Prefix of internal traffic in the system account. It stays within the cluster and ignores cluster permissions. The
+/// control plane defines the individual subjects.
+pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
+/// Internal traffic that stays within the node.
+pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
+/// Interest with this queue name receives nothing. It asks routers to slow down the publishers of its subject.
+pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
+
+const ACK_PREFIX: &[u8] = b"$JS.ACK.";
+const FLOW_CONTROL_PREFIX: &[u8] = b"$JS.FC.";
+const SNAPSHOT_ACK_PREFIX: &[u8] = b"$JS.SNAPSHOT.ACK.";
+
+/// Restricts the messages that may be published on a subject.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum SubjectScope {
+    /// Any message.
+    #[default]
+    Open,
+    /// A JetStream API subject: anything but the output of a stream.
+    Api,
+    /// Only messages from the roles of this cluster.
+    Cluster,
+    /// Only messages from the roles of this node.
+    Node,
+}
+
+impl SubjectScope {
+    /// Returns the scope of a subject. `system` is true in the system account.
+    #[inline]
+    pub(crate) fn classify(system: bool, subject: &[u8]) -> Self {
+        match subject.first() {
+            Some(b'$') if system && subject.starts_with(NODE_PREFIX) => Self::Node,
+            Some(b'$') if system && subject.starts_with(CLUSTER_PREFIX) => Self::Cluster,
+            Some(b'$') if is_api(subject) => Self::Api,
+            _ => Self::Open,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_internal(self) -> bool {
+        matches!(self, Self::Cluster | Self::Node)
+    }
+
+    /// Whether a connection of this kind may send and receive on the subject.
+    #[inline]
+    pub(crate) fn includes(self, kind: ConnKind) -> bool {
+        !self.is_internal() || kind.is_in_node() || (self == Self::Cluster && kind == ConnKind::Route)
+    }
+
+    #[inline]
+    pub(crate) fn admits(self, message: &Message<'_>) -> bool {
+        match self {
+            Self::Open => true,
+            Self::Api => !message.is_stream_output && !is_stream_reply(message.reply),
+            Self::Cluster | Self::Node => self.includes(message.from_kind),
+        }
+    }
+}
+
+/// `$JS.API.>` or `$JS.<domain>.API.>`. Writes to `$KV` and `$OBJ` below a domain are publishes, not requests.
+pub(crate) fn is_api(subject: &[u8]) -> bool {
+    let Some(rest) = subject.strip_prefix(b"$JS.") else { return false };
+    let mut tokens = rest.splitn(3, |&byte| byte == b'.');
+    match (tokens.next(), tokens.next(), tokens.next()) {
+        (Some(b"API"), Some(_), _) => true,
+        // A stream may be named `API`.
+        (Some(b"ACK" | b"FC"), ..) => false,
+        (_, Some(b"API"), Some(request)) => !request.starts_with(b"$"),
+        _ => false,
+    }
+}
+
+/// Returns true for JetStream's own API, ack and flow control subscriptions, as opposed to a client's catch-all
+/// wildcard.
+pub(crate) fn is_jetstream_subscription(subject: &[u8]) -> bool {
+    let names_a_stream = |prefix| subject.strip_prefix(prefix).is_some_and(|rest: &[u8]| rest != b">");
+    is_api(subject) || names_a_stream(ACK_PREFIX) || names_a_stream(FLOW_CONTROL_PREFIX)
+}
+
+/// Returns true if the reply subject marks a consumer delivery. Clients may not use such reply subjects.
+#[inline]
+pub(crate) fn is_delivery(reply: &[u8]) -> bool {
+    reply.starts_with(ACK_PREFIX)
+}
+
+#[inline]
+fn is_stream_reply(reply: &[u8]) -> bool {
+    is_delivery(reply) || reply.starts_with(FLOW_CONTROL_PREFIX) || reply.starts_with(SNAPSHOT_ACK_PREFIX)
+}
+
+/// Whether a message with this reply subject can be stream output: a delivery, a publish ack, a response or a
+/// republished message. The requests that mirrors and sources make have an inbox as their reply subject.
+#[inline]
+pub(crate) fn may_be_stream_output(reply: &[u8]) -> bool {
+    reply.is_empty() || is_stream_reply(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn api_subjects_are_recognized_with_and_without_a_domain() {
+        for subject in ["$JS.API.INFO", "$JS.API.STREAM.DELETE.S", "$JS.hub.API.STREAM.PURGE.S"] {
+            assert!(is_api(subject.as_bytes()), "{subject}");
+        }
+        for subject in ["$JS.API", "$JS.EVENT.ADVISORY.API", "$JS.hub.API.$KV.B.k", "$JS.FC.API.c.x", "JS.API.INFO"] {
+            assert!(!is_api(subject.as_bytes()), "{subject}");
+        }
+    }
+
+    #[test]
+    fn internal_subjects_are_ordinary_outside_the_system_account() {
+        assert_eq!(SubjectScope::classify(false, b"$NF.HELLO"), SubjectScope::Open);
+        assert_eq!(SubjectScope::classify(true, b"$NF.HELLO"), SubjectScope::Cluster);
+        assert_eq!(SubjectScope::classify(true, b"$NF.NODE.STATS"), SubjectScope::Node);
+    }
+}
