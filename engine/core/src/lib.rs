@@ -7,7 +7,7 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | [`util`], `settings` | Slab, seeded hashing, engine-wide settings |
+//! | [`collections`], `settings` | Slab, seeded hashing, engine-wide settings |
 //! | [`transport`] | Output buffers, WebSocket, S2 |
 //! | [`protocol`] | Parsers, messages, error texts |
 //! | [`subjects`] | Subject syntax, sublists, mappings, permissions |
@@ -23,6 +23,7 @@
 
 mod accounts;
 mod cluster;
+pub mod collections;
 pub mod connections;
 pub mod engine;
 pub mod imports;
@@ -35,9 +36,10 @@ pub mod subjects;
 #[cfg(test)]
 mod test_vectors;
 pub mod transport;
-pub mod util;
 
 // TEMPORARY
+pub use collections::hash;
+pub use collections::slab;
 pub use protocol::errors;
 pub use protocol::trace_headers;
 pub use role_link::stream_input;
@@ -51,8 +53,6 @@ pub use transport::buffer_pool;
 pub use transport::outbuf;
 pub use transport::s2;
 pub use transport::websocket;
-pub use util::hash;
-pub use util::slab;
 pub mod conn {
     pub use crate::connections::Admission;
     pub use crate::connections::Conn;

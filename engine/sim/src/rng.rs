@@ -1,6 +1,6 @@
 //! Deterministic random numbers.
 
-use natsfleet_core::util::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 
 /// The source of all randomness in a simulation run.
 #[derive(Debug, Clone)]

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use crate::accounts::account::InstalledImports;
+use crate::collections::hash::Rng;
+use crate::collections::slab::Slab;
 use crate::imports::Imports;
 use crate::monitoring::AccountView;
 use crate::subjects::mapping::Mapped;
 use crate::subjects::subject;
 use crate::subjects::sublist::Sublist;
-use crate::util::hash::Rng;
-use crate::util::slab::Slab;
 
 pub use account::Account;
 

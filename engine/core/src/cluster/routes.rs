@@ -13,10 +13,10 @@ use std::collections::BTreeMap;
 use crate::accounts::Accounts;
 use crate::cluster::interest::{interest_key, split_interest, InterestOwner, InterestRef};
 use crate::cluster::leafnodes::{Leafnodes, NO_CLUSTER};
+use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::{Conn, Connections, OriginSupport};
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
-use crate::util::hash::{seeded_state, BytesMap};
 
 /// The source of advertised interest.
 #[derive(Clone, Copy, PartialEq, Eq)]

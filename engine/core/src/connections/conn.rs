@@ -1,5 +1,6 @@
 //! Per-connection state: identity, limits, permissions and pending output.
 
+use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::GatewayState;
 use crate::connections::last_match::LastMatch;
@@ -11,7 +12,6 @@ use crate::protocol::{ConnKind, Message, ReplyMap};
 use crate::subjects::permissions::ReplyGrants;
 use crate::transport::outbuf::OutBuf;
 use crate::transport::write_deadline::WriteBatch;
-use crate::util::hash::{seeded_state, BytesMap};
 
 /// State of an established leafnode connection.
 #[derive(Debug)]

@@ -16,14 +16,14 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
 
 use crate::accounts::Accounts;
+use crate::collections::hash::Rng;
+use crate::collections::slab::Slab;
 use crate::connections::output::record_slow_consumer;
 use crate::monitoring::{ConnView, Event, EventQueue, SubView, Totals};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::settings::Settings;
-use crate::util::hash::Rng;
-use crate::util::slab::Slab;
 
 pub use admission::{Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts, TimeoutOverrides};
 pub use conn::Conn;

@@ -1,12 +1,12 @@
 //! Local subscriptions and remote interest.
 
 use crate::accounts::{Account, Accounts};
+use crate::collections::slab::Slab;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
 use crate::monitoring::SubView;
 use crate::subjects::subject;
 use crate::subjects::sublist::Position;
-use crate::util::slab::Slab;
 
 /// A subscription.
 #[derive(Debug)]

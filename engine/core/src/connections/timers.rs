@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 
 use crate::accounts::Accounts;
+use crate::collections::hash::Rng;
 use crate::connections::admission::TimeoutOverrides;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::ConnKind;
 use crate::settings::Settings;
-use crate::util::hash::Rng;
 
 /// Delay of the first ping after CONNECT, capped by the ping interval, plus up to 20% jitter.
 const FIRST_PING_NS: u64 = 2_000_000_000;

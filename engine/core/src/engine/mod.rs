@@ -33,12 +33,12 @@ mod timers;
 
 use crate::accounts::Accounts;
 use crate::cluster::{Gateways, Leafnodes, Routes};
+use crate::collections::hash::Rng;
 use crate::connections::{Connections, Subscriptions};
 use crate::monitoring::EventQueue;
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::{BatchPublisher, MessageTrace, ServiceRequests};
 pub use crate::settings::Settings;
-use crate::util::hash::Rng;
 
 pub use client_input::FeedResult;
 

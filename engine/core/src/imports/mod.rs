@@ -17,9 +17,9 @@ pub(crate) use request_info::{
 };
 pub(crate) use responses::{PendingResponse, ResponseId, ResponseTable};
 
+use crate::protocol::quote::quoted;
 use crate::subjects::mapping::{Transform, TransformError};
 use crate::subjects::subject;
-use crate::util::quote::quoted;
 
 /// The response type of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

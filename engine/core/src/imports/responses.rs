@@ -10,8 +10,8 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use super::{LatencySample, ResponseType, ServiceImportSpec};
-use crate::util::hash::{seeded_state, siphash, BytesMap};
-use crate::util::slab::Slab;
+use crate::collections::hash::{seeded_state, siphash, BytesMap};
+use crate::collections::slab::Slab;
 
 /// Maximum pending requests per account.
 pub(crate) const RESPONSES_MAX: usize = 65_536;

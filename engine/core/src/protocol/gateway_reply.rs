@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 
+use crate::collections::hash::{seeded_state, BytesMap};
 use crate::protocol::message::Message;
-use crate::util::hash::{seeded_state, BytesMap};
 
 /// Period for which a subscription counts as recent and a reply mapping is valid.
 pub(crate) const RECENT_NS: u64 = 2_000_000_000;

@@ -7,6 +7,7 @@ mod connect_options;
 pub mod errors;
 mod gateway_reply;
 mod message;
+pub(crate) mod quote;
 pub mod server;
 pub mod trace_headers;
 

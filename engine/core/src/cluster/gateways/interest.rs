@@ -7,9 +7,9 @@
 use crate::accounts::{Account, Accounts};
 use crate::cluster::gateways::Gateways;
 use crate::cluster::interest::{interest_key, split_interest, InterestRef};
+use crate::collections::hash::BytesMap;
 use crate::connections::Connections;
 use crate::subjects::reserved::THROTTLE_QUEUE;
-use crate::util::hash::BytesMap;
 
 const START: u8 = b'2';
 const COMPLETE: u8 = b'3';

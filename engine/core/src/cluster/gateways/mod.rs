@@ -9,9 +9,9 @@ mod interest;
 mod replies;
 
 use crate::accounts::Accounts;
+use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::{Connections, GatewayState};
 use crate::protocol::ConnKind;
-use crate::util::hash::{seeded_state, BytesMap};
 
 /// The engine's gateway connections and its identity on them.
 #[derive(Debug, Default)]

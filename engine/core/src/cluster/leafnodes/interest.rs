@@ -11,10 +11,10 @@
 use crate::accounts::Accounts;
 use crate::cluster::interest::{interest_key, propagates_to_exporters, split_interest, InterestOwner, InterestRef};
 use crate::cluster::leafnodes::{Leafnodes, LOOP_PREFIX};
+use crate::collections::hash::{seeded_state, BytesMap, Rng};
 use crate::connections::{Conn, Connections, Subscriptions};
 use crate::protocol::{ConnKind, GATEWAY_REPLY_PREFIX};
 use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
-use crate::util::hash::{seeded_state, BytesMap, Rng};
 
 impl Leafnodes {
     /// Propagates a change of `delta` in the interest of `owner` to the account's leafnode connections.

@@ -5,8 +5,8 @@ mod interest;
 use std::collections::HashMap;
 
 use crate::accounts::Accounts;
+use crate::collections::hash::{seeded_state, BytesMap, Rng};
 use crate::connections::{Connections, LeafnodeState, Subscriptions};
-use crate::util::hash::{seeded_state, BytesMap, Rng};
 
 /// Prefix of loop detection subjects.
 pub(crate) const LOOP_PREFIX: &[u8] = b"$LDS.";

@@ -4,6 +4,8 @@
 mod remote;
 
 use crate::cluster::Leafnodes;
+use crate::collections::hash::Rng;
+use crate::collections::slab::Slab;
 use crate::connections::{
     push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub, Subscriptions, LINK_PENDING_MAX,
     YIELD_BYTES,
@@ -20,8 +22,6 @@ use crate::routing::message_trace::MessageTrace;
 use crate::settings::Settings;
 use crate::subjects::reserved::is_delivery;
 use crate::subjects::sublist::{MatchResult, QueueGroup, RemoteMembers, Target};
-use crate::util::hash::Rng;
-use crate::util::slab::Slab;
 
 /// Delivers one message to the receivers in its match result.
 pub(crate) struct Dispatcher<'a> {

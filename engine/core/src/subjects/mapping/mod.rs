@@ -15,9 +15,9 @@ use std::fmt;
 
 pub use transform::{Transform, TransformError};
 
+use crate::protocol::quote::quoted;
 use crate::subjects::subject;
 use crate::subjects::table::SubjectTable;
-use crate::util::quote::quoted;
 
 /// Maximum length of a mapped subject. Messages that exceed it are dropped.
 pub const MAPPED_BYTES_MAX: usize = 32 << 10;

@@ -16,8 +16,8 @@ use std::fmt;
 
 pub use replies::{ReplyGrants, REPLIES_BYTES_MAX, REPLIES_MAX};
 
+use crate::protocol::quote::quoted;
 use crate::subjects::subject;
-use crate::util::quote::quoted;
 use rules::Rules;
 
 /// Default number of responses allowed per request.

@@ -7,10 +7,10 @@
 
 use std::hash::BuildHasher;
 
+use crate::collections::hash::{seeded_state, BytesMap};
+use crate::collections::slab::Slab;
 use crate::protocol::ConnKind;
 use crate::subjects::reserved::SubjectScope;
-use crate::util::hash::{seeded_state, BytesMap};
-use crate::util::slab::Slab;
 
 /// Approximate fixed overhead of an entry in the two tables.
 const ENTRY_BYTES: usize = 160;

@@ -4,9 +4,9 @@
 //! list's last entry and returns it so that the caller can update its position.
 
 use super::trie::WildcardTrie;
+use crate::collections::hash::{seeded_state, BytesMap};
+use crate::collections::slab::Slab;
 use crate::subjects::subject;
-use crate::util::hash::{seeded_state, BytesMap};
-use crate::util::slab::Slab;
 
 /// The location of a subscription in a `Sublist`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

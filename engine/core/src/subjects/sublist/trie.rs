@@ -3,9 +3,9 @@
 //! A filter uses memory proportional to its length regardless of its token count, and a lookup visits at most twice as
 //! many nodes as there are filters.
 
+use crate::collections::hash::{BytesMap, SeededState};
+use crate::collections::slab::Slab;
 use crate::subjects::subject;
-use crate::util::hash::{BytesMap, SeededState};
-use crate::util::slab::Slab;
 
 #[derive(Debug, Default)]
 struct Node {
@@ -276,7 +276,7 @@ impl WildcardTrie {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::util::hash::seeded_state;
+    use crate::collections::hash::seeded_state;
 
     fn collect_matches(trie: &WildcardTrie, subject: &str) -> Vec<u32> {
         let mut all = Vec::new();
