@@ -263,16 +263,16 @@ def render_python_calls(path: Path) -> str:
         "from typing import Final",
     ]
     tables = {
-        "by_meta": "Handled by the meta leader.",
-        "by_stream": "Handled by the stream leader, or by the meta leader if there is none.",
-        "of_system": "Restricted to the system account and handled by the meta leader.",
-        "refused": "Not implemented: rejected as on a server without clustering.",
+        "meta_leader_endpoints": "Handled by the meta leader.",
+        "stream_leader_endpoints": "Handled by the stream leader, or by the meta leader if the stream does not exist.",
+        "system_endpoints": "Restricted to the system account and handled by the meta leader.",
+        "unsupported_endpoints": "Not implemented: rejected as on a server without clustering.",
     }
     for name, doc in tables.items():
         rows = [f"    {_py(subject)}: {_py(response_type)}," for subject, response_type in data[name].items()]
         lines += ["", f"{name.upper()}: Final = {{", *rows, "}", f'"""{doc}"""']
-    rows = [f"        {_py(subject)}," for subject in data["clustered"]]
-    lines += ["", "CLUSTERED: Final = frozenset(", "    {", *rows, "    }", ")"]
+    rows = [f"        {_py(subject)}," for subject in data["clustered_only"]]
+    lines += ["", "CLUSTERED_ONLY: Final = frozenset(", "    {", *rows, "    }", ")"]
     lines += ['"""Requests that require clustered mode."""']
     return "\n".join(lines) + "\n"
 

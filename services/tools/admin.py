@@ -40,9 +40,8 @@ async def _run(options: argparse.Namespace) -> None:
     async with connect(options.server, vars(options)) as client:
         try:
             server_filter = json.dumps({"server_name": options.node, "exact_match": True}).encode()
-            server = json.loads((await client.request("$SYS.REQ.SERVER.PING", server_filter, LOOKUP_TIMEOUT_S)).data)[
-                "server"
-            ]
+            reply = await client.request("$SYS.REQ.SERVER.PING", server_filter, LOOKUP_TIMEOUT_S)
+            server = json.loads(reply.data)["server"]
             if options.action == "check":
                 return progress("the system account is reachable")
             if not server["jetstream"]:
@@ -52,8 +51,7 @@ async def _run(options: argparse.Namespace) -> None:
         except nats.errors.Error as error:
             raise CommandError(
                 f"no response from {options.node} ({error}); check that it is running and that "
-                f"NATS_URL, NATS_CREDS or NATS_NKEY "
-                "name a user of the system account"
+                "NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account"
             ) from None
     response = json.loads(reply.data)
     if "error" in response:

@@ -5,71 +5,61 @@ Callers validate requests first. Each node's `Reconciler` then acts on the commi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable
+from typing import Final
+
+import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
-from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta.placement import Candidate, select_peers
+from services.jetstream_node.cluster.peer_selector import PeerSelector
+from services.jetstream_node.meta import entries
+from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
-from services.jetstream_node.schema.config import Config
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.streams.config import render_stream_config
 from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.shared.engine.operations import epoch
 from services.shared.engine.streams import META
 from services.shared.wire.jetstream_errors import ErrorCode
 
-JsonDict = dict[str, Any]
-
 
 class StreamAssigner:
-    """Assigns streams to nodes."""
-
-    __slots__ = ("_advise", "_leaders", "_meta", "_nodes", "_registry", "_rpc", "_standalone", "_unique_tag")
+    """Assigns streams to nodes. Hold `lock` from validating a change against the meta state until it is committed."""
 
     def __init__(
         self,
         meta: MetaStore,
-        nodes: Membership,
+        selector: PeerSelector,
         rpc: PeerRpc,
-        *,
         registry: Registry,
         leaders: LeaderTracker,
         advise: Callable[[int, Advisory], None],
-        standalone: bool,
-        unique_tag: str,
     ) -> None:
+        self._meta = meta
+        self._selector = selector
+        self._rpc = rpc
         self._registry = registry
         self._leaders = leaders
-        self._meta = meta
-        self._nodes = nodes
-        self._rpc = rpc
         self._advise = advise
-        self._standalone = standalone
-        self._unique_tag = unique_tag
+        self.lock: Final = trio.Lock()
 
-    async def create(self, account: Account, config: Config, *, created: str, restoring: int = 0) -> Stream:
+    async def create(self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0) -> Stream:
         """Create a stream. It becomes available once its peers elect a leader."""
         if (current := epoch(self._leaders.term(META))) > self._meta.machine.epoch:
-            await self._meta.commit({"nothing": {"epoch": current}})
-        peers = self.place(config)
-        params = {
-            "account": account.name,
-            "config": render_stream_config(config),
-            "created": created,
-            "peers": peers,
-            "birth": [self._raft_peer(node_id) for node_id in peers],
-            "filling": restoring,
-        }
-        if await self._meta.commit({"create": params}) is None:
+            await self._meta.commit(entries.Barrier(epoch=current))
+        peers = self._selector.place(config)
+        voters = tuple(map(self._selector.raft_peer, peers))
+        entry = entries.CreateStream(account.name, config, created, peers, voters, restoring)
+        if await self._meta.commit(entry) is None:
             raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
-        return account.streams[config["name"]]
+        return account.streams[config.name]
 
-    async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> JsonDict:
+    async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> JsonObject:
         """Wait until a new stream is available and return its info. Delete the stream if it cannot be opened."""
         try:
             info = await self.fetch_info(stream, now=now, versions=versions)
@@ -83,47 +73,49 @@ class StreamAssigner:
 
     async def finish_restore(self, account: Account, stream: Stream) -> None:
         """Mark a stream's restore as complete."""
-        await self._meta.commit({"filled": {"account": account.name, "name": stream.name}})
+        await self._meta.commit(entries.CompleteRestore(account.name, stream.name))
 
     async def update(
-        self, account: Account, stream: Stream, config: Config, *, now: str, peers: Sequence[int] | None = None
+        self, account: Account, stream: Stream, config: StreamConfig, *, now: str, peers: tuple[int, ...] | None = None
     ) -> None:
         """Update a stream's configuration, and move it if `peers` is given."""
-        params: JsonDict = {"account": account.name, "config": render_stream_config(config)}
-        if peers is not None:
-            params |= {"peers": list(peers), "begun": now}
-        if await self._meta.commit({"update": params}) is None:
+        entry = entries.UpdateStream(account.name, config, peers, started="" if peers is None else now)
+        if await self._meta.commit(entry) is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
         self._advise(account.number, advisories.stream_action(stream.name, "modify"))
 
     async def delete(self, account: Account, stream: Stream) -> None:
         """Delete a stream with its messages and consumers."""
         hosts = stream.assignment.hosts
-        await self._meta.commit({"delete": {"account": account.name, "name": stream.name}})
+        await self._meta.commit(entries.DeleteStream(account.name, stream.name))
         await self._rpc.wait_removed(stream.group, hosts)
 
-    async def fetch_info(self, stream: Stream, *, now: str, versions: bool) -> JsonDict:
+    async def fetch_info(self, stream: Stream, *, now: str, versions: bool) -> JsonObject:
         """Fetch stream info from the stream's leader."""
-        return await self._rpc.call_leader(stream.group, {"describe": {"now": now, "versions": versions}})
+        return await self._rpc.call_leader(stream.group, messages.GetInfo(now, versions))
 
     # Placement.
 
-    def place(self, config: Config, *, current_peers: Sequence[int] = (), exclude: int = 0) -> tuple[int, ...]:
-        """Select peers for a stream, preferring `current_peers` and skipping `exclude`.
+    def plan_move(self, stream: Stream, config: StreamConfig) -> tuple[int, ...] | None:
+        """Return the new peers if the replica count or placement changed, otherwise None."""
+        scales = config.num_replicas != stream.config.num_replicas
+        moves = config.placement != stream.config.placement
+        if not scales and not moves:
+            return None
+        if scales and moves:
+            raise ApiError(ErrorCode.MOVE_AND_SCALE)
+        if stream.assignment.origin is not None:
+            is_move = stream.assignment.origin.config.placement != stream.assignment.config.placement
+            raise ApiError(ErrorCode.MOVE_IN_PROGRESS if is_move else ErrorCode.RECONFIGURATION_IN_PROGRESS)
+        if not self._selector.has_quorum(stream):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        return self._selector.place(config, current_peers=stream.assignment.peers)
 
-        Raise ApiError if too few qualify.
-        """
-        if self._standalone:
-            return (self._nodes.roster.local.number,)
-        candidates = [self._build_candidate(node_id) for node_id in self._meta.machine.nodes if node_id != exclude]
-        return select_peers(config, candidates, unique_tag=self._unique_tag, current_peers=current_peers)
-
-    def replace_peer(self, stream: Stream, node_id: int) -> tuple[int, ...]:
-        """Return the stream's peers with `node_id` replaced. Raise ApiError if there is no replacement."""
-        try:
-            return self.place(stream.config, current_peers=stream.assignment.peers, exclude=node_id)
-        except ApiError:
-            raise ApiError(ErrorCode.PEER_REMAP_FAILED) from None
+    async def replace_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
+        """Move a stream's replica from `node_id` to another node."""
+        if not self._selector.has_quorum(stream):
+            raise ApiError(ErrorCode.STREAM_OFFLINE)
+        await self.update(account, stream, stream.config, now=now, peers=self._selector.replace_peer(stream, node_id))
 
     async def evacuate(self, node_id: int, *, removed: bool, now: str) -> None:
         """Move streams off a node, which may have been `removed` permanently.
@@ -132,10 +124,10 @@ class StreamAssigner:
         """
         for account, stream in list(self._registry.by_group.values()):
             has_survivor = removed and any(host not in self._meta.machine.removed for host in stream.assignment.hosts)
-            if node_id not in stream.assignment.peers or not (has_survivor or self.has_quorum(stream)):
+            if node_id not in stream.assignment.peers or not (has_survivor or self._selector.has_quorum(stream)):
                 continue
             try:
-                peers = self.replace_peer(stream, node_id)
+                peers = self._selector.replace_peer(stream, node_id)
             except ApiError:
                 # Running with fewer replicas is better than waiting for one that will never return.
                 peers = tuple(peer for peer in stream.assignment.peers if peer != node_id) if removed else ()
@@ -145,17 +137,18 @@ class StreamAssigner:
     def lacks_replicas(self) -> bool:
         """Return whether any stream has fewer peers than configured replicas."""
         return any(
-            len(stream.assignment.peers) < stream.config["num_replicas"]
-            for _, stream in self._registry.by_group.values()
+            len(stream.assignment.peers) < stream.config.num_replicas for _, stream in self._registry.by_group.values()
         )
 
     async def add_missing_replicas(self, *, now: str) -> None:
         """Give each under-replicated stream as many new replicas as can be placed."""
         for account, stream in list(self._registry.by_group.values()):
             current_peers = stream.assignment.peers
-            for count in range(stream.config["num_replicas"], len(current_peers), -1):
+            for count in range(stream.config.num_replicas, len(current_peers), -1):
                 try:
-                    peers = self.place({**stream.config, "num_replicas": count}, current_peers=current_peers)
+                    peers = self._selector.place(
+                        replace(stream.config, num_replicas=count), current_peers=current_peers
+                    )
                 except ApiError:
                     continue
                 if set(peers) > set(current_peers):
@@ -165,36 +158,5 @@ class StreamAssigner:
     async def abort_stale_restores(self, incarnation: int) -> None:
         """Delete streams that another incarnation was restoring when it exited or lost meta leadership."""
         for account, stream in list(self._registry.by_group.values()):
-            if stream.assignment.filling not in (0, incarnation):
+            if stream.assignment.restorer not in (0, incarnation):
                 await self.delete(account, stream)
-
-    def has_quorum(self, stream: Stream) -> bool:
-        """Return whether a quorum of the stream's peers is online."""
-        peers = stream.assignment.peers
-        return sum(self._nodes.is_online(node_id) for node_id in peers) > len(peers) // 2
-
-    def _build_candidate(self, node_id: int) -> Candidate:
-        node = self._meta.machine.nodes[node_id]
-        configs = [
-            assignment.config for assignment in self._meta.machine.assignments.values() if node_id in assignment.peers
-        ]
-        reserved = {"memory": 0, "file": 0}
-        for config in configs:
-            reserved[config["storage"]] += max(config["max_bytes"], 0)
-        return Candidate(
-            node_id=node_id,
-            name=node.name,
-            cluster=self._nodes.roster.local.cluster,
-            tags=node.tags,
-            is_online=self._nodes.is_online(node_id),
-            streams=len(configs),
-            memory_bytes=node.memory_bytes - reserved["memory"],
-            file_bytes=node.file_bytes - reserved["file"],
-        )
-
-    def _raft_peer(self, node_id: int) -> tuple[int, int]:
-        """Return a node's ID and storage epoch, from its announcement if it is online, otherwise from the meta state."""
-        online = next(
-            (announcement.peer for announcement in self._nodes.online_nodes() if announcement.number == node_id), None
-        )
-        return online or (node_id, self._meta.machine.nodes[node_id].life)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-BY_META: Final = {
+META_LEADER_ENDPOINTS: Final = {
     "INFO": "account_info_response",
     "STREAM.CREATE.*": "stream_create_response",
     "STREAM.UPDATE.*": "stream_update_response",
@@ -21,7 +21,7 @@ BY_META: Final = {
 }
 """Handled by the meta leader."""
 
-BY_STREAM: Final = {
+STREAM_LEADER_ENDPOINTS: Final = {
     "STREAM.INFO.*": "stream_info_response",
     "STREAM.PURGE.*": "stream_purge_response",
     "STREAM.MSG.GET.*": "stream_msg_get_response",
@@ -40,9 +40,9 @@ BY_STREAM: Final = {
     "CONSUMER.RESET.*.*": "consumer_reset_response",
     "CONSUMER.LEADER.STEPDOWN.*.*": "consumer_leader_stepdown_response",
 }
-"""Handled by the stream leader, or by the meta leader if there is none."""
+"""Handled by the stream leader, or by the meta leader if the stream does not exist."""
 
-OF_SYSTEM: Final = {
+SYSTEM_ENDPOINTS: Final = {
     "META.LEADER.STEPDOWN": "meta_leader_stepdown_response",
     "META.RESCUE": "meta_rescue_response",
     "SERVER.REMOVE": "meta_server_remove_response",
@@ -51,13 +51,13 @@ OF_SYSTEM: Final = {
 }
 """Restricted to the system account and handled by the meta leader."""
 
-REFUSED: Final = {
+UNSUPPORTED_ENDPOINTS: Final = {
     "CONSUMER.PEER.REMOVE.*.*": "consumer_remove_peer_response",
     "CONSUMER.PEER.EVACUATE.*.*": "consumer_evacuate_peer_response",
 }
 """Not implemented: rejected as on a server without clustering."""
 
-CLUSTERED: Final = frozenset(
+CLUSTERED_ONLY: Final = frozenset(
     {
         "STREAM.LEADER.STEPDOWN.*",
         "STREAM.PEER.REMOVE.*",

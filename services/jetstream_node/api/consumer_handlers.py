@@ -2,40 +2,42 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
-from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Payload, Request, build_consumer_info, paginate
+from services.jetstream_node.api import bodies
+from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Request, build_consumer_info, paginate
 from services.jetstream_node.consumers import sourcing, validation
-from services.jetstream_node.consumers.config import CREATE, build_consumer_config, render_consumer_config
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.stream_info import InfoBuilder
-from services.jetstream_node.schema.config import Config, with_api_level
-from services.jetstream_node.schema.decoding import Struct, decode, decode_optional, is_empty
+from services.jetstream_node.schema.config import with_api_level
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError, invalid_json
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.identity import check_identity
+from services.jetstream_node.storage import commands, queries
+from services.jetstream_node.storage.queries import ConsumerView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import short_hash
-from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
+from services.shared.config.options.jetstream import JetStreamLimits
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.quote import quote
 from services.shared.wire.times import ZERO_TIME
 
 ACTIONS: Final = ("", "create", "update")
-_PAGE: Final = Struct("JSApiConsumersRequest", {"offset": "int"})
-_PAUSE: Final = Struct("JSApiConsumerPauseRequest", {"pause_until": "time.Time"})
-_UNPIN: Final = Struct("JSApiConsumerUnpinRequest", {"group": "string"})
-_RESET: Final = Struct("JSApiConsumerResetRequest", {"seq": "uint64"})
 
 
 class ConsumerHandlers:
     """Validates and executes consumer requests."""
 
-    __slots__ = ("_capacity", "_info_builder", "_lifecycle", "_store", "options")
+    __slots__ = ("_capacity", "_info_builder", "_lifecycle", "_settings", "_store")
 
     def __init__(
         self,
@@ -44,64 +46,62 @@ class ConsumerHandlers:
         *,
         info_builder: InfoBuilder,
         capacity: Capacity,
-        options: JetStreamOptions,
+        settings: NodeSettings,
     ) -> None:
         self._lifecycle = lifecycle
         self._store = store
         self._info_builder = info_builder
         self._capacity = capacity
-        self.options = options
+        self._settings = settings
 
-    async def create(self, request: Request) -> Payload:
+    async def create(self, request: Request) -> JsonObject:
         """Create or update a consumer. The subject may carry its name and filter subject."""
-        params, action = self._parse_create(request)
+        config, action = self._parse_create(request)
         rest = request.args[1:]
-        config = params["config"]
         if rest:
             name, subject = rest[0], ".".join(rest[1:])
             if "/" in name or "\\" in name:
                 raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
-            if config["durable_name"] and config["durable_name"] != name:
+            if config.durable_name and config.durable_name != name:
                 raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
-            if subject and config["filter_subjects"]:
+            if subject and config.filter_subjects:
                 raise ApiError(ErrorCode.FILTERS_WITH_SUBJECT_API)
-            if subject and config["filter_subject"] != subject:
+            if subject and config.filter_subject != subject:
                 raise ApiError(ErrorCode.FILTER_SUBJECT_MISMATCH)
-            config["name"] = name
-        elif config["durable_name"]:
+            config = replace(config, name=name)
+        elif config.durable_name:
             raise ApiError(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
         return await self._create(request, config, action)
 
-    async def create_durable(self, request: Request) -> Payload:
+    async def create_durable(self, request: Request) -> JsonObject:
         """Handle the legacy `CONSUMER.DURABLE.CREATE` request."""
-        params, action = self._parse_create(request)
-        config = params["config"]
-        if not config["durable_name"]:
+        config, action = self._parse_create(request)
+        if not config.durable_name:
             raise ApiError(ErrorCode.DURABLE_NAME_REQUIRED)
-        if config["durable_name"] != request.args[1]:
+        if config.durable_name != request.args[1]:
             raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
-        config["name"] = config["durable_name"]
+        config = replace(config, name=config.durable_name)
         return await self._create(request, config, action)
 
-    def _parse_create(self, request: Request) -> tuple[dict[str, Any], str]:
-        params = decode(request.body or b"{}", CREATE, strict=self.options.strict)
-        action = params.get("action", "")
+    def _parse_create(self, request: Request) -> tuple[ConsumerConfig, str]:
+        params = decode(request.body or b"{}", bodies.CreateConsumer, strict=self._settings.options.strict)
+        action = params.action
         if action not in ACTIONS:
             raise invalid_json(f"unknown consumer action: {quote(action)}")
-        if params.get("stream_name", "") != request.args[0]:
+        if params.stream_name != request.args[0]:
             raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
-        return {"config": build_consumer_config(params.get("config", {}))}, action
+        return params.config, action
 
-    async def _create(self, request: Request, config: Config, action: str) -> Payload:
+    async def _create(self, request: Request, config: ConsumerConfig, action: str) -> JsonObject:
         account, stream = request.account, request.stream()
-        standalone = self._info_builder.context is None
+        standalone = self._settings.standalone
         token = short_hash(f"{stream.name} {request.now_ns}")
         check_identity(stream, config, request.headers)
         config = sourcing.adapt_config(config, stream=stream.config, token=token)
         config = validation.normalize_config(
             config, stream=stream.config, limits=self._effective_limits(account), standalone=standalone
         )
-        name = config["name"] or token
+        name = config.name or token
         existing = stream.consumers.get(name)
         if existing is None:
             if action == "update":
@@ -110,13 +110,11 @@ class ConsumerHandlers:
         else:
             if action == "create" and existing.config != config:
                 raise ApiError(ErrorCode.CONSUMER_EXISTS)
-            bound = existing.config["deliver_subject"] != config["deliver_subject"] and await self._is_bound(
-                stream, existing
-            )
+            bound = existing.config.deliver_subject != config.deliver_subject and await self._is_bound(stream, existing)
             config = validation.validate_update(existing.config, config, bound=bound)
-        if stream.config["retention"] == "workqueue" and not config["direct"]:
+        if stream.config.retention == "workqueue" and not config.direct:
             validation.check_workqueue_overlap(
-                config, (other for other in stream.other_consumer_configs(name) if not other["direct"])
+                config, (other for other in stream.other_consumer_configs(name) if not other.direct)
             )
         if existing is not None and existing.config == config and not sourcing.resumes_at_ack_floor(config):
             consumer, view = existing, await self._query(stream, name)
@@ -133,51 +131,48 @@ class ConsumerHandlers:
                 account, advisories.leader_changed(account.name, stream.name, info["cluster"], consumer=name)
             )
         if existing is None and info.get("paused"):
-            paused = {"paused": True, "pause_until": config["pause_until"]}
-            self._lifecycle.advise(account, advisories.consumer_pause(stream.name, name, paused))
+            self._lifecycle.advise(
+                account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
+            )
         return info
 
     def _effective_limits(self, account: Account) -> JetStreamLimits:
         """Return the stricter of the server's and the account's limits."""
-        server_limits = self.options.limits
+        server_limits = self._settings.options.limits
         candidates = (server_limits.max_ack_pending, account.limits.max_ack_pending if account.limits else 0)
         return replace(server_limits, max_ack_pending=min((limit for limit in candidates if limit > 0), default=0))
 
     async def _is_bound(self, stream: Stream, consumer: Consumer) -> bool:
         view = await self._query(stream, consumer.name)
-        return bool(view.get("push_bound"))
+        return view.push_bound
 
-    async def _query(self, stream: Stream, name: str) -> Payload:
-        return await self._store.query(stream.group, {"consumer": {"name": name}})
+    async def _query(self, stream: Stream, name: str) -> ConsumerView:
+        return await self._store.query(stream.group, queries.ConsumerInfo(name))
 
     async def _build_info(
-        self, stream: Stream, consumer: Consumer, view: Payload, *, now: str, versions: bool = False
-    ) -> Payload:
-        config = render_consumer_config(consumer.config, versions=versions)
-        view |= await self._info_builder.cluster_info(stream, consumer)
-        return build_consumer_info(stream, consumer, view, config, now=now)
+        self, stream: Stream, consumer: Consumer, view: ConsumerView, *, now: str, versions: bool = False
+    ) -> JsonObject:
+        view = replace(view, **await self._info_builder.cluster_info(stream, consumer))
+        return build_consumer_info(stream, consumer, view, now=now, versions=versions)
 
-    async def names(self, request: Request) -> Payload:
+    async def names(self, request: Request) -> JsonObject:
         """Return a page of a stream's consumer names."""
-        params = decode_optional(request.body, _PAGE, strict=self.options.strict)
-        paging, names = paginate(
-            sorted(_list_visible_consumers(request.stream())), params.get("offset", 0), limit=NAMES_PAGE
-        )
+        params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
+        paging, names = paginate(sorted(_list_visible_consumers(request.stream())), params.offset, limit=NAMES_PAGE)
         return paging | {"consumers": names}
 
-    async def list(self, request: Request) -> Payload:
+    async def list(self, request: Request) -> JsonObject:
         """Return a page of consumer info for a stream."""
-        params = decode_optional(request.body, _PAGE, strict=self.options.strict)
-        if self._info_builder.context is not None and request.args[0] not in request.account.streams:
-            return paginate([], 0, limit=LIST_PAGE)[0] | {
-                "consumers": []
-            }  # a missing stream is not an error in clustered mode
+        params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
+        if not self._settings.standalone and request.args[0] not in request.account.streams:
+            # A missing stream is not an error in clustered mode.
+            return paginate([], 0, limit=LIST_PAGE)[0] | {"consumers": []}
         stream = request.stream()
         # Keep a reference: the registry drops the consumers if leadership is lost during the awaits below.
         consumers = stream.consumers
-        paging, names = paginate(sorted(_list_visible_consumers(stream)), params.get("offset", 0), limit=LIST_PAGE)
-        result = await self._store.query(stream.group, {"consumers": {}}) if names else {"consumers": []}
-        views = {view["name"]: view for view in result["consumers"]}
+        paging, names = paginate(sorted(_list_visible_consumers(stream)), params.offset, limit=LIST_PAGE)
+        result = await self._store.query(stream.group, queries.Consumers()) if names else queries.ConsumerViews([])
+        views = {view.name: view for view in result.consumers}
         infos = [
             await self._build_info(stream, consumers[name], views[name], now=request.now)
             for name in names
@@ -185,7 +180,7 @@ class ConsumerHandlers:
         ]
         return paging | {"consumers": infos}
 
-    async def info(self, request: Request) -> Payload:
+    async def info(self, request: Request) -> JsonObject:
         """Return the configuration and state of a consumer."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
@@ -193,7 +188,7 @@ class ConsumerHandlers:
         view = await self._query(stream, consumer.name)
         return await self._build_info(stream, consumer, view, now=request.now, versions=True)
 
-    async def delete(self, request: Request) -> Payload:
+    async def delete(self, request: Request) -> JsonObject:
         """Delete a consumer."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
@@ -201,39 +196,44 @@ class ConsumerHandlers:
         await self._lifecycle.delete_consumer(request.account, stream, consumer)
         return {"success": True}
 
-    async def pause(self, request: Request) -> Payload:
+    async def pause(self, request: Request) -> JsonObject:
         """Pause delivery until a deadline, or resume it."""
-        params = decode_optional(request.body, _PAUSE, strict=self.options.strict)
+        params = decode_optional(request.body, bodies.Pause, strict=self._settings.options.strict)
         stream, consumer = request.consumer()
-        response = await self._store.execute(stream.group, {"pause": {"name": consumer.name, **params}})
-        until = response["pause_until"].replace(ZERO_TIME, "")
-        if until != consumer.config["pause_until"].replace(ZERO_TIME, ""):
-            self._lifecycle.advise(request.account, advisories.consumer_pause(stream.name, consumer.name, response))
-        config = consumer.config | {"pause_until": until}
+        response = await self._store.execute(stream.group, commands.Pause(consumer.name, params.pause_until))
+        until = response.pause_until.replace(ZERO_TIME, "")
+        if until != consumer.config.pause_until.replace(ZERO_TIME, ""):
+            self._lifecycle.advise(
+                request.account,
+                advisories.consumer_pause(
+                    stream.name, consumer.name, paused=response.paused, pause_until=response.pause_until
+                ),
+            )
+        config = replace(consumer.config, pause_until=until)
         consumer.config = with_api_level(config, validation.required_api_level(config))
-        return response
+        return dict(to_json(response))
 
-    async def unpin(self, request: Request) -> Payload:
+    async def unpin(self, request: Request) -> JsonObject:
         """Unpin the current client of a priority group."""
         if not request.body:
             raise invalid_json("unexpected end of JSON input")
-        group = decode(request.body, _UNPIN, strict=False).get("group", "")
+        group = decode(request.body, bodies.Unpin, strict=False).group
         if not group:
             raise invalid_json("consumer group not specified")
         stream, consumer = request.consumer()
-        if group not in consumer.config["priority_groups"]:
+        if group not in consumer.config.priority_groups:
             raise ApiError(ErrorCode.PRIORITY_GROUP_UNKNOWN)
-        await self._store.execute(stream.group, {"unpin": {"name": consumer.name, "group": group}})
+        await self._store.execute(stream.group, commands.Unpin(consumer.name, group))
         return {}
 
-    async def reset(self, request: Request) -> Payload:
+    async def reset(self, request: Request) -> JsonObject:
         """Restart delivery after the ack floor, or at the requested sequence."""
-        params = decode_optional(request.body, _RESET, strict=False)
+        params = decode_optional(request.body, bodies.Reset, strict=False)
         stream, consumer = request.consumer()
-        view = await self._store.execute(stream.group, {"reset": {"name": consumer.name, **params}})
+        view = await self._store.execute(stream.group, commands.Reset(consumer.name, params.seq))
         return await self._build_info(stream, consumer, view, now=request.now, versions=True)
 
 
 def _list_visible_consumers(stream: Stream) -> list[str]:
     """Return consumer names, omitting the direct consumers of mirrors and sources."""
-    return [name for name, consumer in stream.consumers.items() if not consumer.config["direct"]]
+    return [name for name, consumer in stream.consumers.items() if not consumer.config.direct]

@@ -4,33 +4,39 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
-from services.jetstream_node.api.calls import BY_META, BY_STREAM, CLUSTERED, OF_SYSTEM, REFUSED
+from services.jetstream_node.api.backup_handlers import BackupHandlers
+from services.jetstream_node.api.calls import (
+    CLUSTERED_ONLY,
+    META_LEADER_ENDPOINTS,
+    STREAM_LEADER_ENDPOINTS,
+    SYSTEM_ENDPOINTS,
+    UNSUPPORTED_ENDPOINTS,
+)
 from services.jetstream_node.api.cluster_handlers import ClusterHandlers
 from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
 from services.jetstream_node.api.import_handler import ImportHandler
-from services.jetstream_node.api.request import Payload, Request
+from services.jetstream_node.api.request import Request
 from services.jetstream_node.api.rescue_handler import RescueHandler
 from services.jetstream_node.api.stream_handlers import StreamHandlers
-from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import API_LEVEL
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.identity import build_identity_response_header
-from services.jetstream_node.streams.registry import Account, render_limits
-from services.shared.config.options.accounts import AccountJetStream
+from services.jetstream_node.streams.registry import Account
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import encode_json
 
-Handler: TypeAlias = Callable[[Request], Awaitable[Payload]]
+Handler: TypeAlias = Callable[[Request], Awaitable[JsonObject]]
 
 _TYPE: Final = "io.nats.jetstream.api.v1"
 _SYSTEM_RESPONSE: Final = "system_response"
 _LEVEL: Final = re.compile(rb"(?im)^nats-required-api-level: *([^\r\n]*?) *\r?$")
 _PAGING: Final = {"total": 0, "offset": 0, "limit": 0}
-_ERROR_RESPONSE_FIELDS: Final[Mapping[str, Payload]] = {
+_ERROR_RESPONSE_FIELDS: Final[Mapping[str, JsonObject]] = {
     "stream_info_response": _PAGING,
     "stream_names_response": {**_PAGING, "streams": None},
     "stream_list_response": {**_PAGING, "streams": None},
@@ -78,7 +84,7 @@ class ApiEndpoint(Struct, frozen=True):
     @property
     def is_stream_scoped(self) -> bool:
         """Whether the leader of the stream named in the subject handles the request."""
-        return self.pattern in BY_STREAM
+        return self.pattern in STREAM_LEADER_ENDPOINTS
 
     @property
     def is_mutation(self) -> bool:
@@ -107,64 +113,66 @@ class Response(Struct, frozen=True, kw_only=True):
     err_code: int = 0
 
 
+def map_handlers(
+    streams: StreamHandlers,
+    consumers: ConsumerHandlers,
+    cluster: ClusterHandlers,
+    backups: BackupHandlers,
+    imports: ImportHandler,
+    rescue: RescueHandler,
+) -> dict[str, Handler]:
+    """Return the handler of each supported endpoint, by subject pattern."""
+    return {
+        "INFO": streams.account_info,
+        "STREAM.CREATE.*": streams.create,
+        "STREAM.UPDATE.*": streams.update,
+        "STREAM.NAMES": streams.names,
+        "STREAM.LIST": streams.list,
+        "STREAM.INFO.*": streams.info,
+        "STREAM.DELETE.*": streams.delete,
+        "STREAM.PURGE.*": streams.purge,
+        "STREAM.MSG.GET.*": streams.get_message,
+        "STREAM.MSG.DELETE.*": streams.delete_message,
+        "STREAM.SNAPSHOT.*": backups.snapshot,
+        "STREAM.RESTORE.*": backups.restore,
+        "STREAM.IMPORT.*": imports.handle,
+        "CONSUMER.CREATE.>": consumers.create,
+        "CONSUMER.DURABLE.CREATE.*.*": consumers.create_durable,
+        "CONSUMER.NAMES.*": consumers.names,
+        "CONSUMER.LIST.*": consumers.list,
+        "CONSUMER.INFO.*.*": consumers.info,
+        "CONSUMER.DELETE.*.*": consumers.delete,
+        "CONSUMER.PAUSE.*.*": consumers.pause,
+        "CONSUMER.UNPIN.*.*": consumers.unpin,
+        "CONSUMER.RESET.*.*": consumers.reset,
+        "STREAM.LEADER.STEPDOWN.*": cluster.step_down,
+        "STREAM.PEER.REMOVE.*": cluster.replace_peer,
+        "STREAM.PEER.EVACUATE.*": cluster.replace_peer,
+        "STREAM.CANCEL_MOVE.*": cluster.cancel_move,
+        "CONSUMER.LEADER.STEPDOWN.*.*": cluster.step_down_consumer,
+        "META.LEADER.STEPDOWN": cluster.step_down_meta,
+        "META.RESCUE": rescue.rescue,
+        "SERVER.REMOVE": cluster.remove_server,
+        "SERVER.EVACUATE": cluster.evacuate_server,
+        "ACCOUNT.PURGE.*": cluster.purge_account,
+    }
+
+
 class ApiDispatcher:
     """Dispatches the API requests of all accounts."""
 
-    __slots__ = ("_domain", "_endpoints", "_rpc", "_standalone")
+    __slots__ = ("_endpoints",)
 
-    def __init__(
-        self,
-        streams: StreamHandlers,
-        consumers: ConsumerHandlers,
-        cluster: ClusterHandlers,
-        *,
-        rpc: PeerRpc,
-        rescue: RescueHandler,
-        imports: ImportHandler,
-        domain: str,
-        standalone: bool,
-    ) -> None:
-        self._rpc = rpc
-        self._domain = domain
-        self._standalone = standalone
-        handlers: Mapping[str, Handler] = {
-            "INFO": self._account_info,
-            "STREAM.CREATE.*": streams.create,
-            "STREAM.UPDATE.*": streams.update,
-            "STREAM.NAMES": streams.names,
-            "STREAM.LIST": streams.list,
-            "STREAM.INFO.*": streams.info,
-            "STREAM.DELETE.*": streams.delete,
-            "STREAM.PURGE.*": streams.purge,
-            "STREAM.MSG.GET.*": streams.get_message,
-            "STREAM.MSG.DELETE.*": streams.delete_message,
-            "STREAM.SNAPSHOT.*": streams.snapshot,
-            "STREAM.RESTORE.*": streams.restore,
-            "STREAM.IMPORT.*": imports.handle,
-            "CONSUMER.CREATE.>": consumers.create,
-            "CONSUMER.DURABLE.CREATE.*.*": consumers.create_durable,
-            "CONSUMER.NAMES.*": consumers.names,
-            "CONSUMER.LIST.*": consumers.list,
-            "CONSUMER.INFO.*.*": consumers.info,
-            "CONSUMER.DELETE.*.*": consumers.delete,
-            "CONSUMER.PAUSE.*.*": consumers.pause,
-            "CONSUMER.UNPIN.*.*": consumers.unpin,
-            "CONSUMER.RESET.*.*": consumers.reset,
-            "STREAM.LEADER.STEPDOWN.*": cluster.step_down,
-            "STREAM.PEER.REMOVE.*": cluster.replace_peer,
-            "STREAM.PEER.EVACUATE.*": cluster.replace_peer,
-            "STREAM.CANCEL_MOVE.*": cluster.cancel_move,
-            "CONSUMER.LEADER.STEPDOWN.*.*": cluster.step_down_consumer,
-            "META.LEADER.STEPDOWN": cluster.step_down_meta,
-            "META.RESCUE": rescue.rescue,
-            "SERVER.REMOVE": cluster.remove_server,
-            "SERVER.EVACUATE": cluster.evacuate_server,
-            "ACCOUNT.PURGE.*": cluster.purge_account,
-        }
+    def __init__(self, handlers: Mapping[str, Handler], *, standalone: bool) -> None:
         enabled = {
-            pattern: handler for pattern, handler in handlers.items() if not (standalone and pattern in CLUSTERED)
+            pattern: handler for pattern, handler in handlers.items() if not (standalone and pattern in CLUSTERED_ONLY)
         }
-        response_types = {**BY_META, **BY_STREAM, **OF_SYSTEM, **REFUSED}
+        response_types = {
+            **META_LEADER_ENDPOINTS,
+            **STREAM_LEADER_ENDPOINTS,
+            **SYSTEM_ENDPOINTS,
+            **UNSUPPORTED_ENDPOINTS,
+        }
         self._endpoints = {
             literal_prefix(pattern): ApiEndpoint(pattern, response_type, enabled.get(pattern))
             for pattern, response_type in response_types.items()
@@ -193,7 +201,7 @@ class ApiDispatcher:
         if matched is None:
             return None
         endpoint, args = matched
-        if endpoint.pattern in OF_SYSTEM:
+        if endpoint.pattern in SYSTEM_ENDPOINTS:
             if not account.is_system or endpoint.handler is None:
                 return None
         elif account.is_system and endpoint.pattern != "INFO":
@@ -204,7 +212,7 @@ class ApiDispatcher:
             )
         try:
             _check_level(headers)
-            if account.limits is None and endpoint.pattern not in OF_SYSTEM:
+            if account.limits is None and endpoint.pattern not in SYSTEM_ENDPOINTS:
                 raise ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT)
             if endpoint.handler is None:
                 raise ApiError(ErrorCode.CLUSTER_REQUIRED)
@@ -234,26 +242,6 @@ class ApiDispatcher:
             body=_encode_response(endpoint.response_type, {"error": error.to_json(), **extra}), err_code=error.err_code
         )
 
-    async def _account_info(self, request: Request) -> Payload:
-        """Return an account's JetStream usage and limits."""
-        account = request.account
-        used, consumers = {"memory": 0, "file": 0}, 0
-        streams = {stream.group: stream for stream in account.streams.values()}
-        for group, usage in (await self._rpc.call_leaders(list(streams), {"usage": {}})).items():
-            used[streams[group].config["storage"]] += usage["bytes"] * len(streams[group].assignment.peers)
-            consumers += usage["consumers"]
-        return {
-            "memory": used["memory"],
-            "storage": used["file"],
-            "reserved_memory": account.reserved_bytes("memory"),
-            "reserved_storage": account.reserved_bytes("file"),
-            "streams": len(account.streams),
-            "consumers": consumers,
-            "limits": render_limits(account.limits or AccountJetStream()),
-            **({"domain": self._domain} if self._domain else {}),
-            "api": {"level": API_LEVEL, "total": account.requests, "errors": account.errors},
-        }
-
 
 def literal_prefix(pattern: str) -> str:
     """Return the part of a subject filter before its first wildcard."""
@@ -266,16 +254,18 @@ def list_api_filters() -> list[str]:
     They also cover unknown requests, which must time out instead of failing with "no responders".
     """
     families = dict.fromkeys(
-        ".".join(pattern.split(".")[:2]) for pattern in (*BY_STREAM, *REFUSED) if pattern.startswith("CONSUMER.")
+        ".".join(pattern.split(".")[:2])
+        for pattern in (*STREAM_LEADER_ENDPOINTS, *UNSUPPORTED_ENDPOINTS)
+        if pattern.startswith("CONSUMER.")
     )
     return ["*", "STREAM.>", "META.>", "SERVER.>", "ACCOUNT.>", *(f"{family}.>" for family in families)]
 
 
-def _encode_response(response_type: str, payload: dict[str, Any]) -> bytes:
+def _encode_response(response_type: str, payload: JsonObject) -> bytes:
     return encode_json({"type": f"{_TYPE}.{response_type}", **payload})
 
 
-def _build_headers(endpoint: ApiEndpoint, request: Request, payload: Payload) -> bytes:
+def _build_headers(endpoint: ApiEndpoint, request: Request, payload: JsonObject) -> bytes:
     """Return the response headers: the stream identity for a mirror or source, otherwise none."""
     config = payload["config"] if endpoint.pattern in _WITH_IDENTITY else {}
     stream = request.account.streams.get(request.args[0]) if config.get("direct") or config.get("sourcing") else None

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import asdict
 
-from services.jetstream_node.api.request import Payload, Request
+from services.jetstream_node.api.request import Request
 from services.jetstream_node.backup.consumers import ConsumerState, build_set_state_command
 from services.jetstream_node.backup.loader import check_batch_size, load_batch
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.staging import is_staged
 from services.shared.engine.archives import SequenceRange
@@ -38,7 +40,7 @@ class ImportHandler:
         self._store = store
         self._buffers: dict[str, dict[int, bytearray]] = {}
 
-    async def handle(self, request: Request) -> Payload:
+    async def handle(self, request: Request) -> JsonObject:
         """Buffer a fragment. After the last one, apply the batch and return the stream's totals."""
         stream = request.stream()
         if not is_staged(stream.config):
@@ -53,7 +55,7 @@ class ImportHandler:
         loaded = await load_batch(self._store, stream, batch.entries, batch.remove)
         for name, state in batch.consumers.items():
             await self._store.execute(stream.group, build_set_state_command(name, state))
-        return loaded._asdict()
+        return asdict(loaded)
 
     def _reassemble(self, request: Request, fragment: Fragment) -> bytearray | None:
         account, group = request.account.name, request.stream().group

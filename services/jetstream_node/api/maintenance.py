@@ -10,6 +10,7 @@ import msgspec
 from services.jetstream_node.cluster.balance import balance_leaders
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -73,8 +74,8 @@ class Maintenance:
         return f"moved {count} leader(s)"
 
     async def _finalize(self) -> str:
-        online = {announcement.number: announcement.store_format_max for announcement in self._nodes.online_nodes()}
-        if missing := sorted(node.name for node in self._machine.nodes.values() if node.number not in online):
+        online = {announcement.node_id: announcement.store_format_max for announcement in self._nodes.online_nodes()}
+        if missing := sorted(node.name for node in self._machine.nodes.values() if node.node_id not in online):
             raise ApiError(ErrorCode.UNAVAILABLE, f"cannot finalize while nodes are unreachable: {', '.join(missing)}")
         if len(set(online.values())) > 1:
             raise ApiError(
@@ -83,5 +84,5 @@ class Maintenance:
         newest = min(online.values())
         if newest <= self._machine.store_format:
             return f"the cluster already uses format {newest}, the newest of this release"
-        await self._rpc.commit({"nothing": {"store_format": newest}})
+        await self._rpc.commit(entries.Barrier(store_format=newest))
         return f"finalized at format {newest}"

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from msgspec import Struct
 
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage.queries import ConsumerView
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
@@ -16,8 +19,6 @@ T = TypeVar("T")
 
 NAMES_PAGE: Final = 1024
 LIST_PAGE: Final = 256
-
-Payload = dict[str, Any]
 
 
 class Request(Struct, frozen=True, kw_only=True):
@@ -50,23 +51,26 @@ class Request(Struct, frozen=True, kw_only=True):
         return stream, consumer
 
 
-def paginate(items: list[T], offset: int, *, limit: int) -> tuple[Payload, list[T]]:
+def paginate(items: list[T], offset: int, *, limit: int) -> tuple[JsonObject, list[T]]:
     """Return the paging fields of the response and the items on the requested page."""
     start = min(max(offset, 0), len(items))
     return {"total": len(items), "offset": start, "limit": limit}, items[start : start + limit]
 
 
-def build_consumer_info(stream: Stream, consumer: Consumer, view: Payload, config: Config, *, now: str) -> Payload:
-    """Build consumer info from the stream worker's `view` and the rendered `config`."""
-    info: Payload = {
+def build_consumer_info(
+    stream: Stream, consumer: Consumer, view: ConsumerView, *, now: str, versions: bool = False
+) -> JsonObject:
+    """Build consumer info from the stream worker's `view`."""
+    state = to_json(view)
+    info: JsonObject = {
         "stream_name": stream.name,
         "name": consumer.name,
         "created": consumer.created,
-        "config": config,
+        "config": render_config(consumer.config, versions=versions),
     }
-    info |= {name: view[name] for name in _CONSUMER_FIELDS if name in view}
+    info |= {name: state[name] for name in _CONSUMER_FIELDS if name in state}
     info["ts"] = now
-    return info | {name: view[name] for name in ("priority_groups", "reset_seq") if name in view}
+    return info | {name: state[name] for name in ("priority_groups", "reset_seq") if name in state}
 
 
 _CONSUMER_FIELDS: Final = (

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
-from services.jetstream_node.api.request import Payload, Request
+from services.jetstream_node.api import bodies
+from services.jetstream_node.api.request import Request
 from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.schema.decoding import Struct, decode
+from services.jetstream_node.cluster.meta_group import RESCUE_NS
+from services.jetstream_node.schema.decoding import decode
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.advisories import Advisory, meta_rescue
+from services.shared.engine.operations import Rescue
 from services.shared.engine.streams import META
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
-
-_REQUEST: Final = Struct("JSApiMetaRescueRequest", {"quorum_needed": "int"})
 
 
 class RescueHandler:
@@ -29,18 +30,18 @@ class RescueHandler:
         self._advise = advise
         self._log = log
 
-    async def rescue(self, request: Request) -> Payload:
+    async def rescue(self, request: Request) -> JsonObject:
         """Lower the quorum for one recovery. The response names this server, even on error."""
-        local = self._nodes.roster.local
-        response: Payload = {"server": local.name, "server_id": local.server_id}
+        local = self._nodes.local
+        response: JsonObject = {"server": local.name, "server_id": local.server_id}
         try:
             if not request.body:
                 raise ApiError(ErrorCode.BAD_REQUEST)
-            new_quorum = decode(request.body, _REQUEST, strict=True).get("quorum_needed", 0)
+            new_quorum = decode(request.body, bodies.MetaRescue, strict=True).quorum_needed
             quorum = await self._check(new_quorum)
         except ApiError as error:
             return {"error": error.to_json(), **response}
-        self._nodes.rescue(new_quorum)
+        self._store.operate_nowait(Rescue(META, new_quorum, RESCUE_NS))
         self._log.warn(f"JetStream meta group rescue: quorum lowered from {quorum} to {new_quorum} for one recovery")
         response |= {"prev_quorum": quorum, "new_quorum": new_quorum}
         self._advise(request.account.number, meta_rescue(response | {"cluster": local.cluster}))
@@ -52,12 +53,12 @@ class RescueHandler:
             view = await self._store.raft_status(META)
         except ApiError:
             raise _not_applied("log is empty") from None
-        quorum = len(view["voters"]) // 2 + 1
-        if not view["last"]:
+        quorum = len(view.voters) // 2 + 1
+        if not view.last:
             raise _not_applied("log is empty")
         if not 1 <= new_quorum <= quorum:
             raise _not_applied("rescue quorum must be between 1 and current quorum")
-        if view["leader"]:
+        if view.leader:
             raise _not_applied("leader is known")
         return quorum
 

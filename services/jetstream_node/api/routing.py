@@ -33,23 +33,24 @@ _OFFLINE_ERRORS: Final = {
 
 
 class RequestRouter:
-    """Assigns stream requests to the stream's leader.
+    """Assigns stream requests to the stream's leader, and all others to the meta leader.
 
-    The meta leader gets all others, and those for unknown streams.
-
-    A request waits while the group has no leader. On timeout every member returns an error, and the client uses the
-    first.
+    The meta leader also gets the requests for unknown streams. A request waits while the group has no leader. On
+    timeout every member returns an error, and the client uses the first.
     """
 
-    __slots__ = ("_leaders", "_nodes", "_reconciler", "_store", "caught_up")
+    __slots__ = ("_caught_up", "_leaders", "_nodes", "_reconciler", "_store")
 
     def __init__(self, store: StreamStore, leaders: LeaderTracker, reconciler: Reconciler, nodes: Membership) -> None:
         self._store = store
         self._leaders = leaders
         self._reconciler = reconciler
         self._nodes = nodes
-        self.caught_up = trio.Event()
-        """Set once this node has caught up with the meta log after startup. Earlier requests wait for it."""
+        self._caught_up = trio.Event()
+
+    def on_caught_up(self) -> None:
+        """Release the requests that wait for this node to catch up with the meta log after startup."""
+        self._caught_up.set()
 
     @property
     def local_id(self) -> int:
@@ -63,7 +64,7 @@ class RequestRouter:
         if self._nodes.conflict:
             raise ApiError(ErrorCode.UNAVAILABLE, self._nodes.conflict)
         with trio.move_on_after(TIMEOUT_S) as scope:
-            await self.caught_up.wait()
+            await self._caught_up.wait()
         if scope.cancelled_caught:
             raise ApiError(ErrorCode.UNAVAILABLE)
         while True:
@@ -88,9 +89,7 @@ class RequestRouter:
             return True
 
     async def _confirm_meta_leadership(self) -> bool:
-        """Confirm leadership with a quorum, so that a partitioned leader does not report an existing stream as
-        missing.
-        """
+        """Confirm leadership with a quorum. A partitioned leader could report an existing stream as missing."""
         try:
             await self._store.confirm_leadership(META)
         except ApiError:

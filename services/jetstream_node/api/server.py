@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 import trio
@@ -17,9 +17,12 @@ from services.jetstream_node.api.request_info import parse_requester_account
 from services.jetstream_node.api.routing import RequestRouter
 from services.jetstream_node.cluster.leaders import Transferee
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.advisories import Advisory, audit
+from services.jetstream_node.streams.advisories import audit
 from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
+from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.tags import REQUEST_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.streams import StreamWorker
 from services.shared.telemetry.log import Logger
@@ -29,8 +32,6 @@ REQUESTS_MAX: Final = 10_000
 """Maximum number of requests in flight. Further requests are dropped."""
 ATTEMPTS_MAX: Final = 5
 """Maximum number of attempts for a request interrupted by a leadership transfer."""
-REQUEST_TAG: Final = 1 << 32
-"""First subscription tag for API requests, which are delivered to the control plane."""
 
 
 class _PendingRequest(Struct, frozen=True, kw_only=True):
@@ -41,37 +42,28 @@ class _PendingRequest(Struct, frozen=True, kw_only=True):
 
 
 class ApiServer:
-    """Serves the JetStream API.
-
-    `publish` takes an account, subject, headers and body. `advise` publishes an advisory.
-    """
+    """Serves the JetStream API."""
 
     def __init__(
         self,
         dispatcher: ApiDispatcher,
         accounts: Mapping[int, Account],
         router: RequestRouter,
-        *,
-        publish: Callable[[int, bytes, bytes, bytes], None],
-        advise: Callable[[int, Advisory], None],
-        domain: str,
-        server: str,
-        handoff_subject: str,
+        publisher: Publisher,
+        settings: NodeSettings,
         log: Logger,
     ) -> None:
         self._dispatcher = dispatcher
         self._accounts = accounts
         self._router = router
-        self._publish = publish
-        self._advise = advise
-        self._server = server
-        self._handoff_subject = handoff_subject
-        self._subscribed: set[int] = set()
+        self._publisher = publisher
+        self._settings = settings
         self._log = log
-        self._prefixes = api_prefixes(domain)
+        self._handoff_subject = publisher.subjects.handoff
+        self._prefixes = api_prefixes(settings.domain)
+        self._subscribed: set[int] = set()
         self._locks = StreamLocks()
         self._handoffs: RequestHandoff[_PendingRequest] = RequestHandoff()
-        self._system = next((account for account in accounts.values() if account.is_system), None)
         self._in_flight = 0
         self._idle = trio.Event()
 
@@ -101,7 +93,7 @@ class ApiServer:
                 await self._idle.wait()
 
     def on_message(self, event: Delivery) -> None:
-        """Handle a `deliver` event that carries an API request or a handoff notice."""
+        """Handle a delivery that carries an API request or a handoff notice."""
         subject = event.subject.decode(errors="replace")
         if subject == self._handoff_subject:
             self._on_handoff(event.payload)
@@ -134,12 +126,7 @@ class ApiServer:
             await self._handle(request)
 
     async def _handle(self, request: _PendingRequest) -> None:
-        account_id, subject, reply, body = (
-            request.event.account,
-            request.event.subject,
-            request.event.reply,
-            request.event.payload,
-        )
+        event, subject = request.event, request.event.subject
         matched = self._dispatcher.find(request.tokens)
         assert matched is not None, "only requests for known endpoints are queued"
         endpoint, args = matched
@@ -161,17 +148,17 @@ class ApiServer:
                 self._idle.set()
         if response is None:
             return
-        if reply:
-            self._publish(account_id, reply, response.headers, response.body)
+        if event.reply:
+            self._publisher.publish(event.account, event.reply, response.body, headers=response.headers)
         if response.counted and not request.account.is_system:
             advisory = audit(
-                server=self._server,
+                server=self._settings.name,
                 account=request.account.name,
                 subject=subject.decode(errors="replace"),
-                request=body,
+                request=event.payload,
                 response=response.body,
             )
-            self._advise(account_id, advisory)
+            self._publisher.advise(event.account, advisory)
 
     async def _execute(self, request: _PendingRequest, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Response | None:
         """Execute a request. Return None if this node should not respond."""
@@ -200,11 +187,11 @@ class ApiServer:
     def _defer(self, request: _PendingRequest, *, transferee: Transferee | None) -> None:
         """Leave a request to another node. Notify `transferee`, which may not know yet that it is the leader."""
         subject, reply, message = request.event.subject, request.event.reply, request.event.data
-        if not reply or self._system is None:
+        if not reply or self._publisher.system is None:
             return
         key = RequestKey(request.account.name, subject.decode(errors="replace"), reply.decode(errors="replace"))
         if transferee is not None:
-            self._publish(self._system.number, self._handoff_subject.encode(), b"", encode_handoff(transferee, key))
+            self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
         term = self._handoffs.defer(key, request, time.monotonic_ns(), size_bytes=len(message))
         if term:
             self._nursery.start_soon(self._resume, request, term)

@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
 from services.jetstream_node.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry, read_varints
-from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.errors import invalid_json
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage import commands
+from services.jetstream_node.storage.queries import ConsumerBackup
 
-JsonObject: TypeAlias = Mapping[str, Any]
 Sequence: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-_FROM_START: Final = {"deliver_policy": "all", "opt_start_seq": 0, "opt_start_time": "", "inactive_threshold": 0}
 _STATE_FILE_HEADER: Final = bytes((22, 2))
 
 
@@ -48,9 +52,9 @@ class ConsumerState(msgspec.Struct, frozen=True):
 
 
 class SavedConsumer(msgspec.Struct, frozen=True):
-    """A consumer in a backup."""
+    """A consumer in a backup. Any server release may have written `config`, so only a restore decodes it."""
 
-    config: Config
+    config: JsonObject
     state: ConsumerState
 
 
@@ -79,33 +83,34 @@ def decode_state_file(data: bytes) -> ConsumerState:
     return ConsumerState(delivered, floor, pending, redelivered)
 
 
-def encode_archive_head(state: JsonObject, consumers: list[JsonObject]) -> bytes:
-    """Encode the entries that precede the messages. `consumers` is the result of the stream worker's `states` query."""
+def encode_archive_head(state: JsonObject, consumers: list[ConsumerBackup]) -> bytes:
+    """Encode the entries that precede the messages."""
     heads = []
     for consumer in consumers:
-        config = build_consumer_config(consumer["config"])
-        if not config["direct"]:
-            saved = json.dumps({"config": render_consumer_config(config), "state": consumer["state"]})
-            heads.append(encode_entry(f"{CONSUMERS}{consumer['name']}", saved.encode()))
+        if not consumer.config.direct:
+            saved = json.dumps({"config": render_config(consumer.config), "state": consumer.state})
+            heads.append(encode_entry(f"{CONSUMERS}{consumer.name}", saved.encode()))
     return MAGIC + encode_entry(STATE, json.dumps({**state, "consumer_count": len(heads)}).encode()) + b"".join(heads)
 
 
-def build_set_state_command(name: str, state: ConsumerState) -> JsonObject:
+def build_set_state_command(name: str, state: ConsumerState) -> commands.SetState:
     """Build the command that sets a consumer's position."""
-    return {"set_state": {"name": name, "state": msgspec.to_builtins(state.resolve(), str_keys=True)}}
+    return commands.SetState(name, msgspec.to_builtins(state.resolve(), str_keys=True))
 
 
-def build_restore_commands(consumers: Mapping[str, SavedConsumer], *, now: str) -> Iterator[JsonObject]:
+def build_restore_commands(consumers: Mapping[str, SavedConsumer], *, now: str) -> Iterator[commands.RestoreCommand]:
     """Yield the commands that restore consumers.
 
     All consumers are first created at the start of the stream, so that an interest stream retains every message.
     """
-    configs = {name: build_consumer_config(saved.config) for name, saved in consumers.items()}
-    configs = {name: config for name, config in configs.items() if not config["direct"]}
+    try:
+        configs = {name: from_json(saved.config, ConsumerConfig) for name, saved in consumers.items()}
+    except ValueError as error:
+        raise invalid_json(str(error)) from None
+    configs = {name: config for name, config in configs.items() if not config.direct}
     for name, config in configs.items():
-        yield {
-            "create_consumer": {"name": name, "config": render_consumer_config(config | _FROM_START), "created": now}
-        }
+        from_start = replace(config, deliver_policy="all", opt_start_seq=0, opt_start_time="", inactive_threshold=0)
+        yield commands.CreateConsumer(name, from_start, now)
     for name, config in configs.items():
         yield build_set_state_command(name, consumers[name].state)
-        yield {"create_consumer": {"name": name, "config": render_consumer_config(config), "created": now}}
+        yield commands.CreateConsumer(name, config, now)

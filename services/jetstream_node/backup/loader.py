@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
-from services.jetstream_node.schema.config import Config
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
+from services.jetstream_node.storage import commands
+from services.jetstream_node.storage.commands import LoadResult, SourcePosition
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.subjects import short_hash
@@ -16,20 +18,6 @@ from services.shared.wire.jetstream_errors import ErrorCode
 HEADROOM_BYTES: Final = 8 << 20
 MESSAGES_MAX: Final = 200_000
 """Maximum number of messages per batch. A small message is several times larger in the WAL than in an archive."""
-
-
-class LoadResult(NamedTuple):
-    """The stream's totals after a batch."""
-
-    last_seq: int
-    messages: int
-
-
-class SourcePosition(NamedTuple):
-    """A source, by its index in the configuration, and the last origin sequence taken from it."""
-
-    source: int
-    seq: int
 
 
 def check_batch_size(size: int, *, max_payload: int) -> None:
@@ -53,29 +41,29 @@ async def load_batch(
         raise ApiError(ErrorCode.BAD_REQUEST, f"message {summary.invalid_seq} has an invalid subject or sequence")
     if entries:
         await store.restore(stream.group, entries)
-    sources = [position._asdict() for position in find_source_positions(stream.config, summary)]
-    loaded = LoadResult(**await store.execute(stream.group, {"end_batch": {"remove": remove, "sources": sources}}))
+    sources = list(find_source_positions(stream.config, summary))
+    loaded = await store.execute(stream.group, commands.EndBatch(list(remove), sources))
     if loaded.last_seq < summary.last_seq:
         raise ApiError(ErrorCode.UNAVAILABLE, "the stream's leader changed before the batch was committed")
     return loaded
 
 
-def find_source_positions(config: Config, summary: Summary) -> Iterator[SourcePosition]:
+def find_source_positions(config: StreamConfig, summary: Summary) -> Iterator[SourcePosition]:
     """Yield the resume positions of mirrors and sources.
 
     An ambiguous header advances no source, so no message is skipped.
     """
-    if config["mirror"] is not None and summary.messages:
+    if config.mirror is not None and summary.messages:
         yield SourcePosition(0, summary.last_seq)
     for key, seq in summary.sources.items():
-        matches = [index for index, source in enumerate(config["sources"]) if key in _header_keys(source)]
+        matches = [index for index, source in enumerate(config.sources) if key in _header_keys(source)]
         if len(matches) == 1:
             yield SourcePosition(matches[0], seq)
 
 
-def _header_keys(source: Config) -> list[str]:
+def _header_keys(source: StreamSource) -> list[str]:
     """nats-server appends a hash of an external source's API prefix to its name; natsfleet does not."""
-    filters = "\f".join(transform.get("src") or ">" for transform in source.get("subject_transforms") or ())
-    api = (source.get("external") or {}).get("api")
-    names = [source["name"], *([f"{source['name']}:{short_hash(api)}"] if api else [])]
-    return [f"{name} {filters or source.get('filter_subject') or '>'}" for name in names]
+    filters = "\f".join(transform.src or ">" for transform in source.subject_transforms)
+    api = source.external.api
+    names = [source.name, *([f"{source.name}:{short_hash(api)}"] if api else [])]
+    return [f"{name} {filters or source.filter_subject or '>'}" for name in names]

@@ -16,7 +16,7 @@ import msgspec
 
 from services.jetstream_node.backup.archive import CONSUMERS, END, MAGIC, STATE, read_entry
 from services.jetstream_node.backup.consumers import SavedConsumer, Sequence, decode_state_file
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.fields import JsonObject
 from services.shared.engine.archives import FileStoreReader, Summary, summarize
 from services.shared.engine.layers import S2Error, S2Session
 
@@ -133,7 +133,7 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
             case ["msgs", name] if name.endswith(".blk"):
                 store.scan(content)
             case ["obs", name, "meta.inf"]:
-                configs[name] = msgspec.json.decode(content, type=Config)
+                configs[name] = msgspec.json.decode(content, type=JsonObject)
             case ["obs", name, "o.dat"]:
                 states[name] = decode_state_file(content)
     if configs.keys() != states.keys():

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import random
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import IO, Any, Final
+from typing import IO, Final
 
 import msgspec
 import trio
@@ -16,18 +15,21 @@ from services.jetstream_node.backup.consumers import SavedConsumer, encode_archi
 from services.jetstream_node.backup.loader import check_batch_size
 from services.jetstream_node.backup.reader import StreamBounds, open_backup, split_batches
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.advisories import Advisory, backup_event
+from services.jetstream_node.streams.advisories import backup_event
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.subjects import Subscription
 from services.jetstream_node.transport.interest import InterestWatches
+from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
+from services.jetstream_node.transport.tags import BACKUP_TAG
 from services.shared.engine.events import Delivery
 from services.shared.engine.layers import S2Session
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.times import rfc3339
 
-BACKUP_TAG: Final = 3 << 32
-"""First subscription tag for backup chunks and their acks."""
 TIMEOUT_S: Final = 5.0
 START_DELAY_S: Final = 0.1
 """Delay before the first chunk. A client that is already subscribed expects the API response first."""
@@ -35,13 +37,8 @@ INTEREST_TIMEOUT_S: Final = 2.0
 """Time to wait for a client that subscribes only after reading the response, as the `nats` CLI does."""
 CHUNK_BYTES: Final = 1 << 20
 IN_MEMORY_BYTES: Final = 16 << 20
-_ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
-_TOKEN_CHARS: Final = 22
 _ACK_PREFIX: Final = "$JS.SNAPSHOT.ACK"
 _RESTORE_PREFIX: Final = "$JS.SNAPSHOT.RESTORE"
-
-Publish = Callable[[int, bytes, bytes, int, bytes], None]
-"""Account, subject, reply subject, header length and message bytes."""
 
 
 class BackupTransfers:
@@ -51,17 +48,15 @@ class BackupTransfers:
         self,
         store: StreamStore,
         *,
-        publish: Publish,
-        advise: Callable[[int, Advisory], None],
+        publisher: Publisher,
         interest: InterestWatches,
         incarnation: int,
         spool_directory: str | None,
         max_payload: int,
     ) -> None:
         self._store = store
-        self._publish = publish
+        self._publisher = publisher
         self._interest = interest
-        self._advise = advise
         self._spool_directory = spool_directory
         self._max_payload = max_payload
         self.incarnation = incarnation
@@ -76,7 +71,7 @@ class BackupTransfers:
             await trio.sleep_forever()
 
     def on_message(self, event: Delivery) -> None:
-        """Pass the chunk or ack in a `deliver` event to its transfer."""
+        """Pass the chunk or ack in a delivery to its transfer."""
         token = event.subject.decode(errors="replace").split(".")[4]
         channel = self._active.get(token)
         if channel is not None:
@@ -88,7 +83,7 @@ class BackupTransfers:
         self,
         account: Account,
         stream: Stream,
-        state: dict[str, Any],
+        state: JsonObject,
         *,
         deliver: str,
         chunk_bytes: int,
@@ -96,7 +91,7 @@ class BackupTransfers:
         consumers: bool,
     ) -> None:
         """Start sending a backup of the stream's current contents."""
-        self._advise(account.number, backup_event("SNAPSHOT_CREATE", account.name, stream.name, state=state))
+        self._publisher.advise(account.number, backup_event("SNAPSHOT_CREATE", account.name, stream.name, state=state))
 
         async def run_transfer() -> None:
             started_at = rfc3339(time.time_ns())
@@ -105,7 +100,9 @@ class BackupTransfers:
                 account.number, stream, state, deliver.encode(), chunk_bytes, window_bytes, consumers
             )
             details = {"start": started_at, "end": rfc3339(time.time_ns()), **({"error": failure} if failure else {})}
-            self._advise(account.number, backup_event("SNAPSHOT_COMPLETE", account.name, stream.name, **details))
+            self._publisher.advise(
+                account.number, backup_event("SNAPSHOT_COMPLETE", account.name, stream.name, **details)
+            )
 
         self._nursery.start_soon(run_transfer)
 
@@ -122,14 +119,14 @@ class BackupTransfers:
         self,
         account: int,
         stream: Stream,
-        state: dict[str, Any],
+        state: JsonObject,
         deliver: bytes,
         chunk_bytes: int,
         window_bytes: int,
         consumers: bool,
     ) -> str:
         """Send the archive with flow control. Return an error description, or an empty string on success."""
-        token, unacked, chunk_index = _generate_token(), 0, 0
+        token, unacked, chunk_index = generate_token(NUID_CHARS), 0, 0
         subscriptions = [(account, f"{_ACK_PREFIX}.{stream.name}.{token}.>", "", BACKUP_TAG)]
         sender, acks = trio.open_memory_channel[Delivery](float("inf"))
         self._active[token] = sender
@@ -145,10 +142,10 @@ class BackupTransfers:
                         unacked -= 1
                     chunk_index, unacked = chunk_index + 1, unacked + 1
                     reply = f"{_ACK_PREFIX}.{stream.name}.{token}.{chunk_bytes}.{chunk_index}".encode()
-                    self._publish(account, deliver, reply, 0, bytes(buffer[:chunk_bytes]))
+                    self._publisher.publish(account, deliver, bytes(buffer[:chunk_bytes]), reply=reply)
                     del buffer[:chunk_bytes]
             if buffer:
-                self._publish(account, deliver, b"", 0, bytes(buffer))
+                self._publisher.publish(account, deliver, bytes(buffer))
             self._send_eof(account, deliver, b"NATS/1.0 204\r\n\r\n" if chunk_index else b"")
             return ""
         except trio.TooSlowError:
@@ -162,14 +159,12 @@ class BackupTransfers:
             self._store.unsubscribe(subscriptions)
 
     def _send_eof(self, account: int, deliver: bytes, status: bytes) -> None:
-        self._publish(account, deliver, b"", len(status), status)
+        self._publisher.publish(account, deliver, headers=status)
 
-    async def _generate_archive(
-        self, stream: Stream, state: dict[str, Any], *, consumers: bool
-    ) -> AsyncIterator[bytes]:
+    async def _generate_archive(self, stream: Stream, state: JsonObject, *, consumers: bool) -> AsyncIterator[bytes]:
         """Yield the compressed archive incrementally."""
         compressor = S2Session("s2_fast")
-        views = (await self._store.query(stream.group, {"states": {}}))["consumers"] if consumers else []
+        views = (await self._store.query(stream.group, queries.ConsumerStates())).consumers if consumers else []
         yield compressor.compress(encode_archive_head(state, views))
         next_seq, last = state["first_seq"], state["last_seq"]
         while next_seq and state["messages"]:
@@ -184,20 +179,20 @@ class BackupTransfers:
 
         `on_received` restores it and returns the final response.
         """
-        token = _generate_token()
+        token = generate_token(NUID_CHARS)
         subject = f"{_RESTORE_PREFIX}.{name}.{token}"
         subscriptions = [(account.number, subject, "", BACKUP_TAG)]
         sender, chunks = trio.open_memory_channel[Delivery](float("inf"))
         self._active[token] = sender
         # Subscribe before the client learns the subject.
         self._store.subscribe(subscriptions)
-        self._advise(account.number, backup_event("RESTORE_CREATE", account.name, name))
+        self._publisher.advise(account.number, backup_event("RESTORE_CREATE", account.name, name))
 
         async def run_transfer() -> None:
             started_at = rfc3339(time.time_ns())
             size = await self._receive(subscriptions, token, chunks, on_received)
             details = {"start": started_at, "end": rfc3339(time.time_ns()), "bytes": size}
-            self._advise(account.number, backup_event("RESTORE_COMPLETE", account.name, name, **details))
+            self._publisher.advise(account.number, backup_event("RESTORE_COMPLETE", account.name, name, **details))
 
         self._nursery.start_soon(run_transfer)
         return subject
@@ -222,14 +217,14 @@ class BackupTransfers:
                     if not chunk:
                         break
                     spool.write(chunk)
-                    self._publish(account, event.reply, b"", 0, b"")
+                    self._publisher.publish(account, event.reply)
                 size = spool.tell()
                 spool.seek(0)
-                self._publish(account, event.reply, b"", 0, await on_received(spool))
+                self._publisher.publish(account, event.reply, await on_received(spool))
                 return size
         except OSError as error:
             text = f"-ERR 'restore failed: cannot write a temporary file: {error.strerror}'"
-            self._publish(account, event.reply, b"", 0, text.encode())
+            self._publisher.publish(account, event.reply, text.encode())
             return 0
         finally:
             del self._active[token]
@@ -255,7 +250,3 @@ class BackupTransfers:
         if backup.last_seq:
             await store(encode_entry("", b"", seq=backup.last_seq))
         return backup.consumers
-
-
-def _generate_token() -> str:
-    return "".join(random.choices(_ALPHABET, k=_TOKEN_CHARS))

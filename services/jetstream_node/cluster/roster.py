@@ -25,22 +25,20 @@ class Roster:
 
     def update(self, announcement: Announcement, now_ns: int) -> bool:
         """Record an announcement. Return whether it is new or has changed."""
-        if (announcement.cluster, announcement.domain) != (
-            self.local.cluster,
-            self.local.domain,
-        ) or announcement.number == self.local.number:
+        is_foreign = (announcement.cluster, announcement.domain) != (self.local.cluster, self.local.domain)
+        if is_foreign or announcement.node_id == self.local.node_id:
             return False
-        before = self._peers.get(announcement.number)
+        before = self._peers.get(announcement.node_id)
         if before is None and len(self._peers) >= NODES_MAX:
             return False
-        self._peers[announcement.number] = announcement, now_ns
+        self._peers[announcement.node_id] = announcement, now_ns
         return before is None or before[0] != announcement
 
     def mark_offline(self, node_id: int) -> None:
         """Mark a node as offline until its next announcement."""
         if node_id in self._peers:
             announcement, last_seen_ns = self._peers[node_id]
-            self._peers[node_id] = replace(announcement, leaves=True), last_seen_ns
+            self._peers[node_id] = replace(announcement, is_leaving=True), last_seen_ns
 
     def peers(self) -> dict[int, Announcement]:
         """Return the latest announcement of every other node, including offline ones."""
@@ -48,10 +46,10 @@ class Roster:
 
     def is_online(self, node_id: int, now_ns: int) -> bool:
         """Return whether a node is currently reachable."""
-        if node_id == self.local.number:
+        if node_id == self.local.node_id:
             return True
         announcement, last_seen_ns = self._peers.get(node_id, (None, 0))
-        return announcement is not None and not announcement.leaves and now_ns - last_seen_ns < OFFLINE_AFTER_NS
+        return announcement is not None and not announcement.is_leaving and now_ns - last_seen_ns < OFFLINE_AFTER_NS
 
     def online_nodes(self, now_ns: int) -> list[Announcement]:
         """Return the announcements of all online nodes, starting with this one."""

@@ -25,7 +25,7 @@ def are_compatible(one: int, other: int) -> bool:
 
 def choose_meta_id(nodes: Iterable[Announcement]) -> int:
     """Return the meta group that should survive. Prefer one that has held streams, then the lowest ID."""
-    members = [node for node in nodes if node.meta_id and (node.knows or node.has_data)]
+    members = [node for node in nodes if node.meta_id and (node.is_member or node.has_data)]
     return min(members, key=lambda node: (not node.has_data, node.meta_id)).meta_id if members else UNKNOWN
 
 

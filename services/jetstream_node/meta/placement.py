@@ -5,12 +5,13 @@ Nodes with the fewest streams are preferred, which spreads both replicas and lea
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Collection, Sequence
+from typing import Final
 
 from msgspec import Struct
 
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import Placement, StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
 
 EXCLUDE_TAG: Final = "!jetstream"
@@ -49,14 +50,14 @@ class _RejectionReasons:
 
 
 def select_peers(
-    config: Mapping[str, Any],
+    config: StreamConfig,
     candidates: Sequence[Candidate],
     *,
     unique_tag: str = "",
     current_peers: Sequence[int] = (),
 ) -> tuple[int, ...]:
     """Return one node ID per replica, keeping eligible `current_peers`. Raise ApiError if too few nodes qualify."""
-    replicas, placement = config["num_replicas"], config["placement"] or {}
+    replicas, placement = config.num_replicas, config.placement
     reasons = _RejectionReasons()
     eligible = [candidate for candidate in candidates if _is_eligible(candidate, config, placement, reasons)]
     prefix = _unique_tag_prefix(placement, unique_tag)
@@ -82,31 +83,29 @@ def select_peers(
     return tuple(candidate.node_id for candidate in chosen)
 
 
-def _is_eligible(
-    candidate: Candidate, config: Mapping[str, Any], placement: Mapping[str, Any], reasons: _RejectionReasons
-) -> bool:
+def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placement, reasons: _RejectionReasons) -> bool:
     tags = {tag.lower() for tag in candidate.tags}
-    if placement.get("cluster", candidate.cluster) != candidate.cluster:
+    if placement.cluster not in ("", candidate.cluster):
         return False
     if EXCLUDE_TAG in tags:
         return reasons.add("exclude tag set")
-    for tag in placement.get("tags", ()):
+    for tag in placement.tags:
         name = tag.removeprefix("!")
         if tag == name and name.lower() not in tags:
             return reasons.add_tag("tags not matched", name)
         if tag != name and name.lower() in tags:
             return reasons.add_tag("tags excluded", name)
-    if max(config["max_bytes"], 0) > _available_bytes(candidate, config):
+    if max(config.max_bytes, 0) > _available_bytes(candidate, config):
         return reasons.add("insufficient storage")
     return True
 
 
-def _available_bytes(candidate: Candidate, config: Mapping[str, Any]) -> int:
-    return candidate.memory_bytes if config["storage"] == "memory" else candidate.file_bytes
+def _available_bytes(candidate: Candidate, config: StreamConfig) -> int:
+    return candidate.memory_bytes if config.storage == "memory" else candidate.file_bytes
 
 
 def _rank(
-    candidate: Candidate, config: Mapping[str, Any], current_peers: Sequence[int]
+    candidate: Candidate, config: StreamConfig, current_peers: Sequence[int]
 ) -> tuple[bool, int, bool, int, int, int]:
     """Return the sort key: online current peers first, then online nodes, fewest streams and most free space."""
     stays = candidate.is_online and candidate.node_id in current_peers
@@ -121,11 +120,11 @@ def _rank(
     )
 
 
-def _unique_tag_prefix(placement: Mapping[str, Any], unique_tag: str) -> str:
+def _unique_tag_prefix(placement: Placement, unique_tag: str) -> str:
     """Return the prefix of the tag that must differ between replicas.
 
     A placement tag with that prefix disables the rule.
     """
     prefix = unique_tag.lower()
-    named = any(tag.lower().startswith(prefix) for tag in placement.get("tags", ()))
+    named = any(tag.lower().startswith(prefix) for tag in placement.tags)
     return "" if not prefix or named else prefix

@@ -1,86 +1,61 @@
 """The deterministic state machine of the meta group: the cluster's nodes and stream assignments.
 
-An entry is a JSON object with one field besides `by`, which identifies the proposer:
-
-    {"create": {"account", "config", "created", "peers", "birth", "filling"}}   allocates the next group ID
-    {"update": {"account", "config", "peers", "begun"}}   `peers` and the time `begun` only for a move
-    {"settled": {"account", "name", "order"}}             a move is complete
-    {"filled": {"account", "name"}}                       a restore is complete; the stream may serve
-    {"delete": {"account", "name"}}
-    {"node": {"number", "life", "start", "name", "tags", "memory_bytes", "file_bytes"}}
-    {"remove_node": {"number"}}
-    {"nothing": {}}                 a barrier: once it is applied, so are all earlier entries
-    {"nothing": {"epoch"}}          after a recovery, skips group IDs that lost entries may have used
-    {"nothing": {"store_format"}}   the operator has finalized an upgrade
-
-A move is identified by the index of the entry that changed the peers (`order`). Until it completes, both the old and
-the new peers host the stream, and the previous assignment is kept so that the move can be cancelled.
+A move is identified by the index of the entry that changed the peers. Until it completes, both the old and the new
+peers host the stream, and the previous assignment is kept so that the move can be cancelled.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final, assert_never
 
-from msgspec import Struct
-from msgspec.structs import replace
+from msgspec import Struct, field
+from msgspec.structs import asdict, replace
+
+from services.jetstream_node.meta import entries
+from services.jetstream_node.meta.entries import LEGACY_NODE_ID, MetaEntry, NodeRecord
+from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.engine.streams import PeerId
 
 FIRST_GROUP: Final = 1
 VERSION: Final = 1
 SKIPPED_GROUPS: Final = 1 << 16
-LEGACY_NODE_ID: Final = 1
-"""The ID of a node whose store predates node IDs."""
 
 
-class MoveOrigin(Struct, frozen=True, kw_only=True):
+class MoveOrigin(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """A stream's peers and configuration before a move, and the time the move began."""
 
     peers: tuple[int, ...]
-    config: dict[str, Any]
-    begun: str = ""
+    config: StreamConfig
+    started: str = field(default="", name="begun")
 
 
-class StreamAssignment(Struct, frozen=True, kw_only=True):
-    """A stream's record in the meta state. The field names are part of the stored format.
+class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A stream's record in the meta state. The JSON keys are part of the stored format.
 
-    `peers` are the assigned nodes. `birth` holds the initial voters as (node ID, storage epoch) and is cleared after a
-    move. `order` is the log index of the move in progress, or 0; `former` are the hosts before that move. `version` is
-    the log index of the current configuration. `filling` is the incarnation that is restoring a backup into the stream,
-    or 0.
+    `peers` are the assigned nodes. `initial_voters` is cleared after a move. `move_index` is the log index of the move
+    in progress, or 0. `version` is the log index of the current configuration. `restorer` is the incarnation that is
+    restoring a backup into the stream, or 0.
     """
 
     account: str
     group: int
-    config: dict[str, Any]
+    config: StreamConfig
     created: str
     peers: tuple[int, ...] = (LEGACY_NODE_ID,)
-    birth: tuple[tuple[int, int], ...] = ()
-    order: int = 0
-    former: tuple[int, ...] = ()
+    initial_voters: tuple[PeerId, ...] = field(default=(), name="birth")
+    move_index: int = field(default=0, name="order")
+    previous_hosts: tuple[int, ...] = field(default=(), name="former")
     origin: MoveOrigin | None = None
     version: int = 0
-    filling: int = 0
+    restorer: int = field(default=0, name="filling")
 
     @property
     def hosts(self) -> tuple[int, ...]:
         """The assigned peers and, during a move, the previous ones."""
-        return (*self.peers, *(number for number in self.former if number not in self.peers))
-
-
-class NodeRecord(Struct, frozen=True, kw_only=True):
-    """A member of the meta group.
-
-    `number` is its node ID, `life` its storage epoch and `start` its process incarnation.
-    """
-
-    number: int
-    life: int
-    start: int
-    name: str
-    tags: tuple[str, ...]
-    memory_bytes: int
-    file_bytes: int
+        return (*self.peers, *(host for host in self.previous_hosts if host not in self.peers))
 
 
 class AssignmentChange(Struct, frozen=True):
@@ -88,6 +63,19 @@ class AssignmentChange(Struct, frozen=True):
 
     before: StreamAssignment | None
     after: StreamAssignment | None
+
+
+class _Snapshot(Struct, frozen=True, kw_only=True):
+    version: int
+    applied: int
+    next_group: int
+    streams: list[StreamAssignment]
+    nodes: list[NodeRecord] = []
+    removed: list[tuple[int, int]] = []
+    membership_index: int = field(default=0, name="members_order")
+    epoch: int = 0
+    store_format: int = 1
+    skipped: list[int] = []
 
 
 class MetaStateMachine:
@@ -122,82 +110,74 @@ class MetaStateMachine:
         self._skipped: list[int] = []
         """The first group ID of each skipped range."""
 
-    def apply(self, index: int, entry: dict[str, Any]) -> AssignmentChange | None:
+    def apply(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply an entry. Return the stream change, or None if no stream changed."""
         if index <= self.applied:
             return None
         self.applied = index
         match entry:
-            case {"create": {"account": account, "config": config}}:
-                return self._create(index, (account, config["name"]), entry["create"])
-            case {"update": {"account": account, "config": config}}:
-                return self._update(index, (account, config["name"]), config, entry["update"])
-            case {"settled": {"account": account, "name": name, "order": order}}:
+            case entries.CreateStream():
+                return self._create(index, entry)
+            case entries.UpdateStream():
+                return self._update(index, entry)
+            case entries.CompleteMove(account, name, move_index):
                 before = self.assignments.get((account, name))
-                if before is None or before.order != order:
+                if before is None or before.move_index != move_index:
                     return None
-                return self._put(before, replace(before, birth=(), order=0, former=(), origin=None))
-            case {"filled": {"account": account, "name": name}}:
+                return self._put(
+                    before, replace(before, initial_voters=(), move_index=0, previous_hosts=(), origin=None)
+                )
+            case entries.CompleteRestore(account, name):
                 before = self.assignments.get((account, name))
-                return None if before is None else self._put(before, replace(before, filling=0))
-            case {"delete": {"account": account, "name": name}}:
+                return None if before is None else self._put(before, replace(before, restorer=0))
+            case entries.DeleteStream(account, name):
                 before = self.assignments.pop((account, name), None)
                 if before is None:
                     return None
                 del self.by_group[before.group]
                 return AssignmentChange(before, None)
-            case {"node": params}:
-                self._admit(index, NodeRecord(**params | {"tags": tuple(params["tags"])}))
-                return None
-            case {"remove_node": {"number": number}}:
-                node = self.nodes.pop(number, None)
-                if node is not None:
-                    self.removed[number] = node.start
+            case entries.PutNode(node):
+                self._admit(index, node)
+            case entries.RemoveNode(node_id):
+                if node_id in self.nodes:
+                    self.removed[node_id] = self.nodes.pop(node_id).incarnation
                     self.membership_index = index
-                return None
-            case {"nothing": {"epoch": epoch}} if epoch > self.epoch:
+            case entries.Barrier(epoch) if epoch > self.epoch:
                 self.epoch = epoch
                 self._skipped.append(self._next_group)
                 self._next_group += SKIPPED_GROUPS
-                return None
-            case {"nothing": {"store_format": store_format}}:
+            case entries.Barrier(store_format=store_format):
                 self.store_format = max(self.store_format, store_format)
-                return None
-            case {"nothing": _}:
-                return None
-        raise ValueError(f"unknown meta entry: {entry!r}")
+            case _:
+                assert_never(entry)
+        return None
 
-    def _create(self, index: int, key: tuple[str, str], params: Mapping[str, Any]) -> AssignmentChange | None:
-        if key in self.assignments:
+    def _create(self, index: int, entry: entries.CreateStream) -> AssignmentChange | None:
+        if (entry.account, entry.config.name) in self.assignments:
             return None
-        assignment = _parse_assignment({**params, "group": self._next_group, "version": index})
+        assignment = StreamAssignment(**asdict(entry), group=self._next_group, version=index)
         self._next_group += 1
         return self._put(None, assignment)
 
-    def _update(
-        self, index: int, key: tuple[str, str], config: dict[str, Any], params: Mapping[str, Any]
-    ) -> AssignmentChange | None:
-        before = self.assignments.get(key)
+    def _update(self, index: int, entry: entries.UpdateStream) -> AssignmentChange | None:
+        before = self.assignments.get((entry.account, entry.config.name))
         if before is None:
             return None
-        after = replace(before, config=config, version=index)
-        peers = params.get("peers")
-        if peers is not None and tuple(peers) != before.peers:
-            origin = before.origin or MoveOrigin(
-                peers=before.peers, config=before.config, begun=params.get("begun", "")
-            )
-            after = replace(after, peers=tuple(peers), order=index, former=before.hosts, origin=origin)
+        after = replace(before, config=entry.config, version=index)
+        if entry.peers is not None and entry.peers != before.peers:
+            origin = before.origin or MoveOrigin(peers=before.peers, config=before.config, started=entry.started)
+            after = replace(after, peers=entry.peers, move_index=index, previous_hosts=before.hosts, origin=origin)
         return self._put(before, after)
 
     def _put(self, before: StreamAssignment | None, after: StreamAssignment) -> AssignmentChange:
-        self.assignments[after.account, after.config["name"]] = self.by_group[after.group] = after
+        self.assignments[after.account, after.config.name] = self.by_group[after.group] = after
         return AssignmentChange(before, after)
 
     def _admit(self, index: int, node: NodeRecord) -> None:
-        if node.number not in self.nodes:
+        if node.node_id not in self.nodes:
             self.membership_index = index
-        self.nodes[node.number] = node
-        self.removed.pop(node.number, None)
+        self.nodes[node.node_id] = node
+        self.removed.pop(node.node_id, None)
 
     def was_deleted(self, group: int) -> bool:
         """Return whether this group ID belonged to a stream that has been deleted."""
@@ -211,55 +191,32 @@ class MetaStateMachine:
 
     def snapshot(self) -> str:
         """Serialize the state as JSON."""
-        return json.dumps(
-            {
-                "version": VERSION,
-                "applied": self.applied,
-                "next_group": self._next_group,
-                "streams": [_to_json(assignment) for assignment in self.assignments.values()],
-                "nodes": [_to_json(node) for node in self.nodes.values()],
-                "removed": list(self.removed.items()),
-                "members_order": self.membership_index,
-                "epoch": self.epoch,
-                "store_format": self.store_format,
-                "skipped": self._skipped,
-            }
+        snapshot = _Snapshot(
+            version=VERSION,
+            applied=self.applied,
+            next_group=self._next_group,
+            streams=list(self.assignments.values()),
+            nodes=list(self.nodes.values()),
+            removed=list(self.removed.items()),
+            membership_index=self.membership_index,
+            epoch=self.epoch,
+            store_format=self.store_format,
+            skipped=self._skipped,
         )
+        return json.dumps(to_json(snapshot))
 
     def restore(self, text: str) -> None:
         """Replace the state with a snapshot. Raise ValueError for an unsupported version."""
         state = json.loads(text)
         if state["version"] != VERSION:
             raise ValueError(f"the meta state has format version {state['version']}, expected {VERSION}")
-        self.applied = state["applied"]
-        self._next_group = state["next_group"]
-        self.assignments = {
-            (params["account"], params["config"]["name"]): _parse_assignment(params) for params in state["streams"]
-        }
+        snapshot = from_json(state, _Snapshot)
+        self.applied = snapshot.applied
+        self._next_group = snapshot.next_group
+        self.assignments = {(stream.account, stream.config.name): stream for stream in snapshot.streams}
         self.by_group = {assignment.group: assignment for assignment in self.assignments.values()}
-        self.nodes = {
-            params["number"]: NodeRecord(**params | {"tags": tuple(params["tags"])})
-            for params in state.get("nodes", ())
-        }
-        self.removed = dict(state.get("removed", ()))
-        self.membership_index = state.get("members_order", 0)
-        self.store_format = state.get("store_format", 1)
-        self.epoch, self._skipped = state.get("epoch", 0), state.get("skipped", [])
-
-
-def _to_json(source: StreamAssignment | NodeRecord | MoveOrigin) -> dict[str, Any]:
-    values = {field_name: getattr(source, field_name) for field_name in source.__struct_fields__}
-    if values.get("origin") is not None:
-        values["origin"] = _to_json(values["origin"])
-    return values
-
-
-def _parse_assignment(params: Mapping[str, Any]) -> StreamAssignment:
-    """Build an assignment from JSON, converting lists to tuples. Missing fields get their defaults."""
-    values = dict(params)
-    for name in ("peers", "birth", "former"):
-        if name in values:
-            values[name] = tuple(tuple(item) if isinstance(item, list) else item for item in values[name])
-    if values.get("origin") is not None:
-        values["origin"] = MoveOrigin(**values["origin"] | {"peers": tuple(values["origin"]["peers"])})
-    return StreamAssignment(**values)
+        self.nodes = {node.node_id: node for node in snapshot.nodes}
+        self.removed = dict(snapshot.removed)
+        self.membership_index = snapshot.membership_index
+        self.store_format = snapshot.store_format
+        self.epoch, self._skipped = snapshot.epoch, snapshot.skipped

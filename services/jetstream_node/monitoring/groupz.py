@@ -11,6 +11,8 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.monitoring.health import HealthMonitor
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage import queries
+from services.jetstream_node.storage.queries import RaftStatus
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine.operations import Status
 from services.shared.engine.streams import META
@@ -26,22 +28,8 @@ class GroupzOptions(msgspec.Struct, frozen=True):
     stream: str = ""
 
 
-class _Progress(msgspec.Struct, frozen=True):
-    node: int
-    lag: int
-    current: bool
-
-
-class _RaftStatus(msgspec.Struct, frozen=True):
-    leader: int = 0
-    term: int = 0
-    voters: list[int] = []
-    is_changing: bool = False
-    others: list[_Progress] = []
-
-
 class _Status(msgspec.Struct, frozen=True):
-    groups: dict[int, _RaftStatus]
+    groups: dict[int, RaftStatus]
     disk: Disk
 
 
@@ -74,11 +62,11 @@ class GroupReporter:
             problem = health.streams.get(assignment.group, "")
             group = Group(
                 account=assignment.account,
-                stream=assignment.config["name"],
-                storage=assignment.config["storage"],
-                configured_replicas=assignment.config["num_replicas"],
+                stream=assignment.config.name,
+                storage=assignment.config.storage,
+                configured_replicas=assignment.config.num_replicas,
                 peers=sorted(map(name_of, assignment.hosts)),
-                is_moving=bool(assignment.order),
+                is_moving=bool(assignment.move_index),
                 replica=self._replica(status.groups.get(assignment.group), problem)
                 if local_id in assignment.hosts
                 else None,
@@ -87,7 +75,7 @@ class GroupReporter:
         return JetStreamReport(
             name=name_of(local_id),
             reachable={
-                name_of(announcement.number): announcement.server_id for announcement in self._nodes.online_nodes()
+                name_of(announcement.node_id): announcement.server_id for announcement in self._nodes.online_nodes()
             },
             groups=[] if self._health.defers_to_hub else groups,
             is_lame_duck=health.is_lame_duck,
@@ -100,7 +88,7 @@ class GroupReporter:
             consumers=await self._consumers(options),
         )
 
-    def _replica(self, status: _RaftStatus | None, problem: str) -> Replica:
+    def _replica(self, status: RaftStatus | None, problem: str) -> Replica:
         if status is None:
             return Replica(problem=problem or "it is not open yet")
         name_of = self._nodes.name_of
@@ -110,13 +98,13 @@ class GroupReporter:
             term=status.term,
             voters=sorted(map(name_of, status.voters)),
             is_changing=status.is_changing,
-            followers=[Follower(name_of(other.node), other.current, other.lag) for other in status.others],
+            followers=[Follower(name_of(other.node), other.current, other.lag) for other in status.followers],
         )
 
     async def _consumers(self, options: GroupzOptions) -> list[ConsumerStatus]:
         assignment = self._machine.assignments.get((options.account, options.stream))
         if assignment is not None and self._leaders.is_leader(assignment.group):
             with suppress(ApiError):  # deleted concurrently
-                view = await self._store.query(assignment.group, {"consumers": {}})
-                return msgspec.convert(view["consumers"], list[ConsumerStatus])
+                view = await self._store.query(assignment.group, queries.Consumers())
+                return msgspec.convert(view.consumers, list[ConsumerStatus], from_attributes=True)
         return []

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.streams.registry import Account
 
 FIELDS: Final = {
@@ -48,7 +49,7 @@ def is_local(options: Mapping[str, Any]) -> bool:
 
 def build_healthz(
     options: Mapping[str, Any], accounts: Collection[Account], *, health: NodeHealth, is_leader: Callable[[int], bool]
-) -> dict[str, Any]:
+) -> JsonObject:
     """Return the health status, with the HTTP status in `status_code`."""
     first = _node_fault(options, health)
     if first is not None or is_local(options) or options.get("js-meta-only"):

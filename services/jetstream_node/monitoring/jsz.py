@@ -8,10 +8,11 @@ from typing import Any, Final
 from msgspec import Struct
 
 from services.jetstream_node.api.request import build_consumer_info
-from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
-from services.jetstream_node.schema.config import API_LEVEL
-from services.jetstream_node.streams.config import render_stream_config
+from services.jetstream_node.schema.config import API_LEVEL, render_config
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage.queries import ConsumerView, StreamView
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
+from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.wire.times import rfc3339
 
@@ -35,17 +36,6 @@ DEFAULT_SYNC_INTERVAL_NS: Final = 120_000_000_000
 UNLIMITED: Final = (1 << 64) - 1
 
 
-class NodeInfo(Struct, frozen=True, kw_only=True):
-    """The node's identity, settings and limits."""
-
-    server_id: str
-    leader: str
-    settings: JetStreamOptions
-    store_dir: str
-    memory_bytes: int
-    file_bytes: int
-
-
 class StreamStats(Struct, frozen=True, kw_only=True):
     """State of this node's streams, keyed by Raft group.
 
@@ -53,8 +43,8 @@ class StreamStats(Struct, frozen=True, kw_only=True):
     groups that this node leads. `meta` describes the meta group and is empty on a standalone node.
     """
 
-    streams: Mapping[int, Mapping[str, Any]]
-    consumers: Mapping[int, Sequence[Mapping[str, Any]]]
+    streams: Mapping[int, StreamView]
+    consumers: Mapping[int, Sequence[ConsumerView]]
     clusters: Mapping[int, Mapping[str, Any]]
     sources: Mapping[int, Mapping[str, Any]]
     led: Collection[int]
@@ -66,18 +56,18 @@ class StreamStats(Struct, frozen=True, kw_only=True):
 
     def consumer_count(self, stream: Stream) -> int:
         """Return the number of consumers of a stream."""
-        count: int = self.streams[stream.group]["state"]["consumer_count"]
+        count: int = self.streams[stream.group].state["consumer_count"]
         return count
 
 
-def build_config(node_info: NodeInfo) -> dict[str, Any]:
+def build_config(node: NodeSettings) -> JsonObject:
     """Return the node's JetStream configuration."""
-    settings = node_info.settings
+    settings = node.options
     always = {} if settings.sync_interval_ns else {"sync_always": True}
     return {
-        "max_memory": node_info.memory_bytes,
-        "max_storage": node_info.file_bytes,
-        "store_dir": node_info.store_dir,
+        "max_memory": node.memory_bytes,
+        "max_storage": node.file_bytes,
+        "store_dir": node.directory,
         "sync_interval": settings.sync_interval_ns or DEFAULT_SYNC_INTERVAL_NS,
         **always,
         **({"domain": settings.domain} if settings.domain else {}),
@@ -87,7 +77,7 @@ def build_config(node_info: NodeInfo) -> dict[str, Any]:
     }
 
 
-def build_limits(settings: JetStreamOptions) -> dict[str, Any]:
+def build_limits(settings: JetStreamOptions) -> JsonObject:
     """Return the server-wide limits that are set."""
     entries = {
         "max_request_batch": settings.limits.max_request_batch,
@@ -98,7 +88,7 @@ def build_limits(settings: JetStreamOptions) -> dict[str, Any]:
     return {name: value for name, value in entries.items() if value}
 
 
-def build_stats(accounts: Collection[Account], stats: StreamStats) -> dict[str, Any]:
+def build_stats(accounts: Collection[Account], stats: StreamStats) -> JsonObject:
     """Return the usage totals across all accounts."""
     enabled = [account for account in accounts if account.limits is not None]
     return {
@@ -118,7 +108,7 @@ def build_stats(accounts: Collection[Account], stats: StreamStats) -> dict[str, 
 def _reserved_bytes(accounts: Collection[Account], stats: StreamStats, storage: str) -> int:
     """Return the sum of `max_bytes` over the local streams with this storage type."""
     configs = [stream.config for account in accounts for stream in stats.local_streams(account)]
-    return sum(max(config["max_bytes"], 0) for config in configs if config["storage"] == storage)
+    return sum(max(config.max_bytes, 0) for config in configs if config.storage == storage)
 
 
 def _count_ha_assets(accounts: Collection[Account], stats: StreamStats) -> int:
@@ -132,18 +122,23 @@ def _count_ha_assets(accounts: Collection[Account], stats: StreamStats) -> int:
 def _used_bytes(streams: Collection[Stream], stats: StreamStats) -> dict[str, int]:
     used = {"memory": 0, "file": 0}
     for stream in streams:
-        used[stream.config["storage"]] += _state(stream, stats).get("bytes", 0)
+        used[stream.config.storage] += _state(stream, stats).get("bytes", 0)
     return {"memory": used["memory"], "storage": used["file"]}
 
 
 def _state(stream: Stream, stats: StreamStats) -> Mapping[str, Any]:
-    state: Mapping[str, Any] = stats.streams.get(stream.group, {}).get("state", {})
-    return state
+    return stats.streams[stream.group].state
 
 
 def build_jsz(
-    node_info: NodeInfo, accounts: Collection[Account], stats: StreamStats, options: Mapping[str, Any], *, now_ns: int
-) -> dict[str, Any]:
+    node: NodeSettings,
+    accounts: Collection[Account],
+    stats: StreamStats,
+    options: Mapping[str, Any],
+    *,
+    server_id: str,
+    now_ns: int,
+) -> JsonObject:
     """Build the response with the level of detail that `options` requests."""
     enabled = sorted((account for account in accounts if account.limits is not None), key=lambda item: item.name)
     streams = [stream for account in enabled for stream in stats.local_streams(account)]
@@ -155,10 +150,10 @@ def build_jsz(
     with_raft = bool(options.get("raft"))
     response = {
         **build_stats(accounts, stats),
-        "server_id": node_info.server_id,
+        "server_id": server_id,
         "now": rfc3339(now_ns),
-        "config": build_config(node_info),
-        "limits": build_limits(node_info.settings),
+        "config": build_config(node),
+        "limits": build_limits(node.options),
         "streams": len(streams),
         **({"streams_leader": len(led)} if with_raft and led else {}),
         "consumers": consumers,
@@ -181,10 +176,10 @@ def build_jsz(
 
 def build_account_detail(
     account: Account, stats: StreamStats, options: Mapping[str, Any], *, streams: bool, now_ns: int
-) -> dict[str, Any]:
+) -> JsonObject:
     """Return one account's usage, with stream details if `streams` is true."""
-    limits_ = account.limits
-    memory, storage = (limits_.max_memory_bytes, limits_.max_file_bytes) if limits_ is not None else (0, 0)
+    limits = account.limits
+    memory, storage = (limits.max_memory_bytes, limits.max_file_bytes) if limits is not None else (0, 0)
     detail = {
         "name": account.name,
         "id": account.name,
@@ -207,22 +202,22 @@ def build_account_detail(
     return detail
 
 
-def _build_stream_detail(stream: Stream, stats: StreamStats, options: Mapping[str, Any], *, now: str) -> dict[str, Any]:
+def _build_stream_detail(stream: Stream, stats: StreamStats, options: Mapping[str, Any], *, now: str) -> JsonObject:
     with_config, cluster = bool(options.get("config")), stats.clusters.get(stream.group, {})
     detail = {
         "name": stream.name,
         "created": stream.created,
         "cluster": cluster,
-        **({"config": render_stream_config(stream.config)} if with_config else {}),
+        **({"config": render_config(stream.config)} if with_config else {}),
         "state": _state(stream, stats),
     }
-    consumers: dict[str, list[dict[str, Any]]] = {"consumer_detail": [], "direct_consumer_detail": []}
-    for view in sorted(stats.consumers.get(stream.group, ()), key=lambda view: str(view["name"])):
-        consumer = Consumer(view["name"], build_consumer_config(view["config"]), view["created"])
-        info = build_consumer_info(stream, consumer, dict(view), render_consumer_config(consumer.config), now=now)
+    consumers: dict[str, list[JsonObject]] = {"consumer_detail": [], "direct_consumer_detail": []}
+    for view in sorted(stats.consumers.get(stream.group, ()), key=lambda view: view.name):
+        consumer = Consumer(view.name, view.config, view.created)
+        info = build_consumer_info(stream, consumer, view, now=now)
         if not with_config:
             del info["config"]
-        consumers["direct_consumer_detail" if consumer.config["direct"] else "consumer_detail"].append(info)
+        consumers["direct_consumer_detail" if consumer.config.direct else "consumer_detail"].append(info)
     if not options.get("direct_consumer"):
         del consumers["direct_consumer_detail"]
     details = {name: infos for name, infos in consumers.items() if infos and options.get("consumer")}
@@ -234,7 +229,7 @@ def _build_stream_detail(stream: Stream, stats: StreamStats, options: Mapping[st
     return detail | details | dict(stats.sources.get(stream.group, {})) | group_names
 
 
-def _build_group_names(cluster: Mapping[str, Any], consumers: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+def _build_group_names(cluster: Mapping[str, Any], consumers: Sequence[Mapping[str, Any]]) -> JsonObject:
     """Return the Raft group names of a stream and its consumers."""
     entries = [{"name": info["name"], "raft_group": info["cluster"].get("raft_group", "")} for info in consumers]
     return {"stream_raft_group": cluster["raft_group"], **({"consumer_raft_groups": entries} if entries else {})}

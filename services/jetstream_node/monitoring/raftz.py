@@ -9,6 +9,8 @@ from msgspec import Struct
 
 from services.jetstream_node.cluster.info import ClusterContext
 from services.jetstream_node.cluster.roster import peer_id
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.storage.queries import RaftStatus
 from services.shared.wire.times import format_go_duration, rfc3339
 
 FIELDS: Final = {"account": "string", "group": "string"}
@@ -21,13 +23,13 @@ class Group(Struct, frozen=True, kw_only=True):
 
     account: str
     name: str
-    status: Mapping[str, Any]
+    status: RaftStatus
     since_ns: int
 
 
 def build_raftz(
     context: ClusterContext, groups: Sequence[Group], options: Mapping[str, Any], *, local_id: int
-) -> dict[str, Any]:
+) -> JsonObject:
     """Return the groups of the requested account, by name. The default is the system account."""
     account = options.get("account") or context.system_account
     group_filter = options.get("group")
@@ -39,42 +41,42 @@ def build_raftz(
     return {account: rendered} if rendered else {}
 
 
-def _render_group(context: ClusterContext, group: Group, *, local_id: int) -> dict[str, Any]:
+def _render_group(context: ClusterContext, group: Group, *, local_id: int) -> JsonObject:
     status = group.status
 
     def peer(node_id: int) -> str:
         return peer_id(context.name_of(node_id))
 
-    leader, voters = status["leader"], status["voters"]
-    floor, last = status["floor"], status["last"]
+    leader, voters = status.leader, status.voters
+    compacted, last = status.compacted, status.last
     return {
         "id": peer(local_id),
         "state": "LEADER" if leader == local_id else "FOLLOWER",
         "size": len(voters),
         "quorum_needed": len(voters) // 2 + 1,
-        "committed": status["commit"],
-        "applied": status["applied"],
+        "committed": status.commit,
+        "applied": status.applied,
         **({"leader": peer(leader)} if leader else {}),
         **({"leader_since": rfc3339(group.since_ns)} if leader == local_id else {}),
-        "ever_had_leader": status["term"] > 0,
-        "term": status["term"],
-        **({"voted_for": peer(status["vote"])} if status["vote"] else {}),
-        "pterm": status["last_term"],
+        "ever_had_leader": status.term > 0,
+        "term": status.term,
+        **({"voted_for": peer(status.vote)} if status.vote else {}),
+        "pterm": status.last_term,
         "pindex": last,
         "system_account": True,
         "traffic_account": context.system_account,
-        "wal": {"messages": last - floor, "first_seq": floor + 1, "last_seq": last},
+        "wal": {"messages": last - compacted, "first_seq": compacted + 1, "last_seq": last},
         "peers": {
             peer(node_id): _render_peer(context, node_id, status) for node_id in sorted(voters) if node_id != local_id
         },
     }
 
 
-def _render_peer(context: ClusterContext, node_id: int, status: Mapping[str, Any]) -> dict[str, Any]:
+def _render_peer(context: ClusterContext, node_id: int, status: RaftStatus) -> JsonObject:
     """Describe a peer. Only the leader knows its replication progress."""
-    progress = next((other for other in status["others"] if other["node"] == node_id), None)
-    info: dict[str, Any] = {"name": context.name_of(node_id), "known": True}
+    progress = next((other for other in status.followers if other.node == node_id), None)
+    info: JsonObject = {"name": context.name_of(node_id), "known": True}
     if progress is None:
         return info
-    replicated = {"last_replicated_index": status["last"] - progress["lag"]}
-    return info | replicated | {"last_seen": format_go_duration(progress["silent_ns"])}
+    replicated = {"last_replicated_index": status.last - progress.lag}
+    return info | replicated | {"last_seen": format_go_duration(progress.inactive_ns)}

@@ -7,12 +7,12 @@ it is removed. Callers validate requests first.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
-from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from services.jetstream_node.storage import commands, queries
+from services.jetstream_node.storage.queries import ConsumerView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
@@ -30,7 +30,7 @@ from services.shared.wire.jetstream_errors import ErrorCode
 class StreamLifecycle:
     """Keeps the registry's consumers and the stream worker's subscriptions up to date."""
 
-    __slots__ = ("_advise", "_domain", "_served", "_staged", "_store", "source_links")
+    __slots__ = ("_advise", "_domain", "_served", "_source_links", "_staged", "_store")
 
     def __init__(
         self, store: StreamStore, *, domain: str, source_links: SourceLinks, advise: Callable[[int, Advisory], None]
@@ -40,7 +40,7 @@ class StreamLifecycle:
         self._advise = advise
         self._served: dict[int, tuple[Account, Stream, set[Subscription]]] = {}
         self._staged: set[int] = set()
-        self.source_links = source_links
+        self._source_links = source_links
 
     def advise(self, account: Account, advisory: Advisory) -> None:
         """Publish an advisory in an account."""
@@ -50,12 +50,9 @@ class StreamLifecycle:
 
     async def serve(self, account: Account, stream: Stream) -> None:
         """Load a stream's consumers and subscribe to its subjects after becoming its leader."""
-        result = await self._store.query(stream.group, {"consumers": {}})
+        result = await self._store.query(stream.group, queries.Consumers())
         stream.consumers = {
-            view["name"]: Consumer(
-                view["name"], build_consumer_config(view["config"]), view["created"], view.get("watch", 0)
-            )
-            for view in result["consumers"]
+            view.name: Consumer(view.name, view.config, view.created, view.watch) for view in result.consumers
         }
         stream_subscriptions = set(iter_stream_subscriptions(account, stream, domain=self._domain))
         self._served[stream.group] = account, stream, stream_subscriptions
@@ -70,14 +67,12 @@ class StreamLifecycle:
             subscriptions += self._consumer_subscriptions(account, stream, consumer)
             self._watch(account, consumer)
         self._store.subscribe(subscriptions)
-        self.source_links.start(account, stream)
+        self._source_links.start(account, stream)
 
     def drain(self, group: int) -> None:
         """Withdraw interest in a stream's subjects before a leadership transfer.
 
-        In-flight messages are still accepted.
-
-        Publishers get "no responders" immediately and can retry.
+        In-flight messages are still accepted. Publishers get "no responders" immediately and can retry.
         """
         self._store.withdraw_interest(self._publish_subscriptions(group))
 
@@ -95,7 +90,7 @@ class StreamLifecycle:
     def stop_serving(self, group: int, *, deleted: bool) -> None:
         """Stop serving a stream because leadership was lost or the stream was `deleted`."""
         account, stream, stream_subscriptions = self._served.pop(group)
-        self.source_links.stop(group)
+        self._source_links.stop(group)
         self._staged.discard(group)
         subscriptions = sorted(stream_subscriptions)
         for consumer in stream.consumers.values():
@@ -121,24 +116,23 @@ class StreamLifecycle:
             return
         self._store.unsubscribe(sorted(before - after))
         self._store.subscribe(sorted(after - before))
-        self.source_links.start(account, stream)
+        self._source_links.start(account, stream)
 
     # Consumers.
 
     async def create_consumer(
-        self, account: Account, stream: Stream, config: Config, *, name: str, created: str
-    ) -> dict[str, Any]:
+        self, account: Account, stream: Stream, config: ConsumerConfig, *, name: str, created: str
+    ) -> ConsumerView:
         """Create or update a consumer and return its state."""
         before = stream.consumers.get(name)
         created = before.created if before else created
-        command = {"name": name, "config": render_consumer_config(config), "created": created}
-        view = await self._store.execute(stream.group, {"create_consumer": command})
+        view = await self._store.execute(stream.group, commands.CreateConsumer(name, config, created))
         if stream.group not in self._served:
             raise ApiError(ErrorCode.UNAVAILABLE)  # leadership lost; the new leader serves the consumer
         if before is not None:
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, before))
             self._unwatch(before)
-        consumer = stream.consumers[name] = Consumer(name, config, created, view.get("watch", 0))
+        consumer = stream.consumers[name] = Consumer(name, config, created, view.watch)
         if stream.group not in self._staged:
             self._store.subscribe(self._consumer_subscriptions(account, stream, consumer))
             self._watch(account, consumer)
@@ -148,7 +142,7 @@ class StreamLifecycle:
 
     async def delete_consumer(self, account: Account, stream: Stream, consumer: Consumer) -> None:
         """Delete a consumer."""
-        await self._store.execute(stream.group, {"delete_consumer": {"name": consumer.name}})
+        await self._store.execute(stream.group, commands.DeleteConsumer(consumer.name))
         self.unregister_consumer(account, stream, consumer.name)
 
     def unregister_consumer(self, account: Account, stream: Stream, name: str) -> None:
@@ -164,8 +158,8 @@ class StreamLifecycle:
 
     def _watch(self, account: Account, consumer: Consumer) -> None:
         config = consumer.config
-        if consumer.watch and config["deliver_subject"]:
-            self._store.watch(account.number, config["deliver_subject"], config["deliver_group"], consumer.watch)
+        if consumer.watch and config.deliver_subject:
+            self._store.watch(account.number, config.deliver_subject, config.deliver_group, consumer.watch)
 
     def _unwatch(self, consumer: Consumer) -> None:
         if consumer.watch:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Collection
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Final, TypeAlias, assert_never
+from typing import Final, Protocol, assert_never
 
 import trio
 
@@ -15,6 +15,7 @@ from services.jetstream_node.meta.state_machine import AssignmentChange, MetaSta
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage import commands
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.jetstream_node.streams.staging import engine_config
@@ -29,15 +30,27 @@ REOPEN_S: Final = 5.0
 ACK_GRACE_S: Final = 0.05
 """Time that clients get to ack delivered messages before leadership is transferred."""
 
-LeadershipCallback: TypeAlias = Callable[[Account, Stream, Collection[Consumer], bool], Awaitable[None]]
+
+class Coordinator(Protocol):
+    """The parts of reconciliation that involve other nodes. Methods raise ApiError if no leader responds."""
+
+    async def catch_up(self) -> None:
+        """Wait until all previously committed meta entries are applied."""
+
+    async def leader_term(self, group: int) -> int:
+        """Fetch the Raft term of a group's leader."""
+
+    async def on_move_complete(self, assignment: StreamAssignment) -> None:
+        """Record a finished move in the meta state."""
+
+    async def on_leadership_change(
+        self, account: Account, stream: Stream, consumers: Collection[Consumer], is_leader: bool
+    ) -> None:
+        """Report that this node has started or stopped leading a replicated stream."""
 
 
 class Reconciler:
-    """Runs `next_step` for each stream until its replica matches the assignment.
-
-    `on_move_complete` records a finished move in the meta state. `on_leadership_change` is called when this node starts
-    or stops leading a replicated stream. `catch_up` returns once all previously committed meta entries are applied.
-    """
+    """Runs `next_step` for each stream until its replica matches the assignment."""
 
     def __init__(
         self,
@@ -47,10 +60,6 @@ class Reconciler:
         *,
         lifecycle: StreamLifecycle,
         leaders: LeaderTracker,
-        on_move_complete: Callable[[StreamAssignment], Awaitable[None]],
-        on_leadership_change: LeadershipCallback,
-        catch_up: Callable[[], Awaitable[None]],
-        leader_term: Callable[[int], Awaitable[int]],
         log: Logger,
     ) -> None:
         self._machine = machine
@@ -58,11 +67,7 @@ class Reconciler:
         self._store = store
         self._lifecycle = lifecycle
         self._leaders = leaders
-        self._on_move_complete = on_move_complete
-        self._on_leadership_change = on_leadership_change
-        self._catch_up = catch_up
         self._log = log
-        self._leader_term = leader_term
         self._is_suspended = False
         self._replicas: dict[int, ReplicaState] = {}
         self._reconciling: set[int] = set()
@@ -70,13 +75,17 @@ class Reconciler:
         self._nursery: trio.Nursery | None = None
 
     async def run(
-        self, on_disk: Collection[int] = (), task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+        self,
+        coordinator: Coordinator,
+        on_disk: Collection[int] = (),
+        task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """Reconcile the current assignments, then follow changes until cancelled.
 
         `on_disk` are the groups found at startup. Those that were deleted or moved away are removed; those that the
         meta group has no record of are quarantined.
         """
+        self._coordinator = coordinator
         for group in on_disk:
             assignment = self._machine.by_group.get(group)
             if assignment is None or self._leaders.local_id not in assignment.hosts:
@@ -169,7 +178,9 @@ class Reconciler:
         replica = self._replicas.get(assignment.group) or ReplicaState()
         if not replica.is_open:
             return f"it cannot be opened: {replica.open_error}" if replica.open_error else "it is not open yet"
-        return "it is not served yet" if replica.is_leader and not replica.is_serving and not assignment.filling else ""
+        return (
+            "it is not served yet" if replica.is_leader and not replica.is_serving and not assignment.restorer else ""
+        )
 
     async def wait_unreplicated_streams(self, *, timeout_s: float) -> None:
         """Wait until each stream hosted only on this node is serving or has failed to open."""
@@ -180,7 +191,7 @@ class Reconciler:
         ]
         with trio.move_on_after(timeout_s):
             for assignment in assignments:
-                if not assignment.filling:
+                if not assignment.restorer:
                     with suppress(ApiError):
                         await self.wait_serving(assignment.group, timeout_s=timeout_s)
 
@@ -250,12 +261,12 @@ class Reconciler:
             consumers = list(stream.consumers.values()) if stream else []
             self._lifecycle.stop_serving(group, deleted=assignment is None)
             if assignment is not None and len(assignment.hosts) > 1 and account and stream:
-                await self._on_leadership_change(account, stream, consumers, False)
+                await self._coordinator.on_leadership_change(account, stream, consumers, False)
             return
         if step is Step.REMOVE or assignment is None:
             reason = await self._quarantine_reason(group, assignment)
             # A meta entry that is not applied yet may have reassigned the stream to this node.
-            await self._catch_up()
+            await self._coordinator.catch_up()
             if self._next_step(group, replica) is not Step.REMOVE:
                 return
             if reason:
@@ -268,7 +279,7 @@ class Reconciler:
             case Step.OPEN:
                 await self._open(replica, assignment)
             case Step.CONFIGURE:
-                await self._store.execute(group, {"update": engine_config(assignment.config)})
+                await self._store.execute(group, commands.Update(engine_config(assignment.config)))
                 replica.version = assignment.version
                 self._lifecycle.reconfigure(group)
             case Step.SERVE:
@@ -277,12 +288,12 @@ class Reconciler:
                 await self._lifecycle.serve(account, stream)
                 replica.is_serving = True
                 if len(assignment.hosts) > 1:
-                    await self._on_leadership_change(account, stream, list(stream.consumers.values()), True)
+                    await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:
-                self._store.change_members(group, assignment.order, assignment.peers)
-                replica.requested_move = assignment.order
+                self._store.change_members(group, assignment.move_index, assignment.peers)
+                replica.requested_move = assignment.move_index
             case Step.SETTLE:
-                await self._on_move_complete(assignment)
+                await self._coordinator.on_move_complete(assignment)
             case _:
                 assert_never(step)
 
@@ -295,7 +306,7 @@ class Reconciler:
         except ApiError:
             return ""  # this node has no replica
         with suppress(ApiError):
-            if not view.get("is_wanted") or epoch(await self._leader_term(group)) == epoch(view["last_term"]):
+            if not view.is_wanted or epoch(await self._coordinator.leader_term(group)) == epoch(view.last_term):
                 return ""
         return "the stream may have resumed without this replica after a lost quorum"
 
@@ -305,7 +316,7 @@ class Reconciler:
         self._schedule(group)
 
     async def _open(self, replica: ReplicaState, assignment: StreamAssignment) -> None:
-        name, replica.on_disk = assignment.config["name"], True
+        name, replica.on_disk = assignment.config.name, True
         if assignment.group not in self._registry.by_group:
             replica.open_error = f"account {assignment.account!r} no longer exists"
             self._log.warn(f"JetStream: cannot open stream {name!r}: account {assignment.account!r} no longer exists")

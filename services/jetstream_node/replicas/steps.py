@@ -79,8 +79,8 @@ def next_step(
         return None
     if replica.version < assignment.version:
         return Step.CONFIGURE
-    if not replica.is_serving and not assignment.filling:
+    if not replica.is_serving and not assignment.restorer:
         return Step.SERVE
-    if assignment.order and replica.completed_move >= assignment.order:
+    if assignment.move_index and replica.completed_move >= assignment.move_index:
         return Step.SETTLE
-    return Step.MOVE if assignment.order > replica.requested_move else None
+    return Step.MOVE if assignment.move_index > replica.requested_move else None

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from services.jetstream_node.cluster.info import (
     ClusterContext,
@@ -15,13 +14,15 @@ from services.jetstream_node.cluster.info import (
     format_group_name,
 )
 from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from services.jetstream_node.storage import queries
+from services.jetstream_node.storage.queries import StreamView
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.config import render_stream_config
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.wire.times import ZERO_TIME
 
-JsonDict = dict[str, Any]
 _EMPTY_STATE: Final = {
     "messages": 0,
     "bytes": 0,
@@ -56,12 +57,12 @@ class InfoBuilder:
         self.context = context
 
     async def stream_info(
-        self, stream: Stream, *, now: str, versions: bool, view: Mapping[str, Any] | None = None
-    ) -> JsonDict:
+        self, stream: Stream, *, now: str, versions: bool, view: StreamView | None = None
+    ) -> JsonObject:
         """Return stream info. Pass `view` to reuse the result of an earlier `info` query."""
-        state = (view or await self._store.query(stream.group, {"info": {}}))["state"]
+        state = view.state if view else (await self._store.query(stream.group, queries.Info())).state
         return {
-            "config": render_stream_config(stream.config, versions=versions),
+            "config": render_config(stream.config, versions=versions),
             "created": stream.created,
             "state": state,
             **({"domain": self._domain} if self._domain else {}),
@@ -70,32 +71,28 @@ class InfoBuilder:
             "ts": now,
         }
 
-    async def source_info(self, stream: Stream) -> JsonDict:
+    async def source_info(self, stream: Stream) -> JsonObject:
         """Return the `mirror` or `sources` field. Empty unless this node leads the stream."""
         return await self._source_links.build_info(stream)
 
-    async def cluster_info(self, stream: Stream, consumer: Consumer | None = None) -> JsonDict:
+    async def cluster_info(self, stream: Stream, consumer: Consumer | None = None) -> JsonObject:
         """Return the `cluster` field of a stream or consumer. Empty on a standalone node."""
         if self.context is None:
             return {}
-        group, replicas = stream.group, stream.config["num_replicas"]
+        group, replicas = stream.group, stream.config.num_replicas
         move_info = build_move_info(self.context, stream.assignment) if consumer is None else {}
         if consumer is not None:
             replicas = count_consumer_replicas(consumer.config, stream.config)
         if replicas == 1:
-            return {
-                "cluster": build_single_replica_info(
-                    self.context, self._leaders.leader_of(group) or self._leaders.local_id
-                )
-                | move_info
-            }
+            leader = self._leaders.leader_of(group) or self._leaders.local_id
+            return {"cluster": build_single_replica_info(self.context, leader) | move_info}
         kind, consumer_name = ("S", "") if consumer is None else ("C", consumer.name)
         name = format_group_name(kind, stream.config, group, replicas=replicas, consumer=consumer_name)
         view = await self._store.raft_status(group)
         info = build_cluster_info(self.context, view, group_name=name, since_ns=self._leaders.since_ns(group))
         return {"cluster": info | move_info}
 
-    def alternates(self, account: Account, stream: Stream) -> JsonDict:
+    def alternates(self, account: Account, stream: Stream) -> JsonObject:
         """Return the `alternates` field, which lists a stream and its mirrors.
 
         Empty without mirrors or on a standalone node.
@@ -103,24 +100,24 @@ class InfoBuilder:
         mirrors = [
             other.name
             for other in account.streams.values()
-            if (mirror := other.config["mirror"]) and mirror["name"] == stream.name and not mirror.get("external")
+            if (mirror := other.config.mirror) and mirror.name == stream.name and not mirror.is_external
         ]
         if self.context is None or not mirrors:
             return {}
         location = {**({"domain": self._domain} if self._domain else {}), "cluster": self.context.cluster}
         return {"alternates": [{"name": name, **location} for name in (stream.name, *mirrors)]}
 
-    def offline_info(self, stream: Stream, *, now: str) -> JsonDict:
+    def offline_info(self, stream: Stream, *, now: str) -> JsonObject:
         """Return the `STREAM.LIST` entry of a stream whose leader did not respond."""
         cluster = {} if self.context is None else {"cluster": build_offline_info(self.context, stream.assignment.peers)}
         return {
-            "config": render_stream_config(stream.config),
+            "config": render_config(stream.config),
             "created": stream.created,
             "state": _EMPTY_STATE,
             **cluster,
             "ts": now,
         }
 
-    def standalone_cluster_info(self) -> JsonDict:
+    def standalone_cluster_info(self) -> JsonObject:
         """Return the `cluster` field that a standalone node reports. Empty in a cluster."""
         return {"cluster": {"leader": self._name}} if self.context is None else {}

@@ -1,46 +1,30 @@
-"""Decodes API request bodies with the behaviour and error messages of Go's `encoding/json`.
+"""Decodes JSON into structs with the behaviour and error messages of Go's `encoding/json`.
 
-The result holds only fields of the schema, with the correct types. Missing and null fields are omitted.
+Decoders are derived from the annotations (see `fields`). Missing and null fields get their defaults. Error messages
+name a struct by its `go_type` class attribute, or else by its class name.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable
+from enum import Enum, auto
+from functools import cache, partial
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, Union, get_args, get_origin
 
-import msgspec
+from msgspec import Struct
 
 from services.jetstream_node.schema.errors import invalid_json
+from services.jetstream_node.schema.fields import Choice, GoType, JsonObject, Verbatim, list_fields
 from services.shared.wire.quote import quote
 
+T = TypeVar("T")
 
-class Struct(msgspec.Struct, frozen=True):
-    """Schema of a JSON object. `go_type` is the type name used in error messages."""
+_Decoder: TypeAlias = Callable[[Any, str], Any]
+"""Takes a JSON value and its path for error messages. Raises ValueError."""
 
-    go_type: str
-    field_types: Mapping[str, Schema]
-
-
-class ListOf(msgspec.Struct, frozen=True):
-    """Schema of a JSON array. `go_type` is the type name used in error messages."""
-
-    go_type: str
-    element: Schema
-
-
-class Choice(msgspec.Struct, frozen=True):
-    """Schema of a string enum. `error` overrides the message for an unknown value."""
-
-    values: tuple[str, ...]
-    error: str = ""
-    ignore_case: bool = False
-
-
-Schema: TypeAlias = str | Struct | ListOf | Choice
-
-STRINGS: Final = ListOf("[]string", "string")
 _INTEGERS: Final = {
     "int": (-(1 << 63), (1 << 63) - 1),
     "int64": (-(1 << 63), (1 << 63) - 1),
@@ -59,6 +43,15 @@ _SYNTAX_CONTEXTS: Final = (
 """Maps Python's JSON syntax errors to Go's wording."""
 
 
+class _Mode(Enum):
+    STRICT = auto()
+    """A client's request. Unknown fields are errors."""
+    LENIENT = auto()
+    """A client's request. Unknown fields are ignored."""
+    INTERNAL = auto()
+    """Written by a server. Keys are case-sensitive, and integer ranges and timestamps are not checked."""
+
+
 class _Number(str):
     """The source text of a number with a fraction or exponent."""
 
@@ -75,95 +68,174 @@ def is_empty(body: bytes) -> bool:
         return False
 
 
-def decode_optional(body: bytes, schema: Struct, *, strict: bool) -> dict[str, Any]:
-    """Decode an optional body. Anything that does not start with `{` or `[` counts as empty."""
-    return decode(body, schema, strict=strict) if body.lstrip()[:1] in (b"{", b"[") else {}
+def decode_optional(body: bytes, kind: type[T], *, strict: bool) -> T:
+    """Decode an optional request body. Anything that does not start with `{` or `[` counts as empty."""
+    return decode(body, kind, strict=strict) if body.lstrip()[:1] in (b"{", b"[") else kind()
 
 
-def decode(body: bytes, schema: Struct, *, strict: bool) -> dict[str, Any]:
-    """Decode a body. Raise ApiError with Go's error message if it is invalid."""
+def decode(body: bytes, kind: type[T], *, strict: bool) -> T:
+    """Decode a request body. Raise ApiError with Go's error message if it is invalid."""
     try:
         value = json.loads(body, parse_float=_Number)
     except (ValueError, RecursionError) as error:
         raise invalid_json(_format_syntax_error(body, error)) from None
     if value is None:
-        return {}
+        return kind()
     if not isinstance(value, dict):
-        raise invalid_json(f"json: cannot unmarshal {_json_type(value)} into Go value of type server.{schema.go_type}")
-    return _decode_struct(value, schema, schema.go_type, strict=strict)
-
-
-def _decode_struct(value: dict[str, Any], schema: Struct, path: str, *, strict: bool) -> dict[str, Any]:
-    decoded: dict[str, Any] = {}
-    for name, field_value in value.items():
-        field_name = name if name in schema.field_types else _match_ignoring_case(name, schema.field_types)
-        if not field_name:
-            if strict:
-                raise invalid_json(f"json: unknown field {quote(name)}")
-        elif field_value is not None:
-            decoded[field_name] = _decode_value(
-                field_value, schema.field_types[field_name], f"{path}.{field_name}", strict=strict
-            )
+        raise invalid_json(f"json: cannot unmarshal {_json_type(value)} into Go value of type {_go_type(kind)}")
+    try:
+        decoded: T = _decode(value, kind, _Mode.STRICT if strict else _Mode.LENIENT)
+    except ValueError as error:
+        raise invalid_json(str(error)) from None
     return decoded
 
 
-def _match_ignoring_case(name: str, field_types: Mapping[str, Schema]) -> str:
-    return next((field_name for field_name in field_types if field_name.casefold() == name.casefold()), "")
+def from_json(value: object, kind: type[T]) -> T:
+    """Convert parsed JSON from the store, the engine or another node. Raise ValueError if it does not fit.
+
+    Unknown fields are ignored unless the struct sets `forbid_unknown_fields`.
+    """
+    decoded: T = _decode(value, kind, _Mode.INTERNAL)
+    return decoded
 
 
-def _decode_value(value: Any, schema: Schema, path: str, *, strict: bool) -> Any:
-    match schema:
-        case Choice():
-            return _decode_choice(value, schema)
-        case Struct():
-            if not isinstance(value, dict):
-                raise _type_error(value, path, f"server.{schema.go_type}")
-            return _decode_struct(value, schema, path, strict=strict)
-        case ListOf():
-            if not isinstance(value, list):
-                raise _type_error(value, path, schema.go_type)
-            return [
-                _decode_value(element, schema.element, path, strict=strict) for element in value if element is not None
-            ]
-        case "any":
-            return value
-        case "time.Time":
-            return _decode_time(value)
-        case "map[string]string":
-            if not isinstance(value, dict):
-                raise _type_error(value, path, schema)
-            return {key: _decode_value(entry, "string", path, strict=strict) for key, entry in value.items()}
-        case "string" | "bool":
-            if not isinstance(value, str if schema == "string" else bool) or isinstance(value, _Number):
-                raise _type_error(value, path, schema)
-            return value
-    minimum, maximum = _INTEGERS[schema]
-    if not isinstance(value, int) or isinstance(value, bool) or not minimum <= value <= maximum:
-        raise _type_error(value, path, schema)
+def variant_from_json(value: object, variants: object) -> Any:
+    """Like `from_json`, for a union of tagged structs."""
+    return _decode(value, variants, _Mode.INTERNAL)
+
+
+def _decode(value: object, kind: Any, mode: _Mode) -> Any:
+    return _build_decoder(kind, mode)(value, _name(kind))
+
+
+@cache
+def _build_decoder(annotation: Any, mode: _Mode) -> _Decoder:
+    kind, *markers = get_args(annotation) if get_origin(annotation) is Annotated else (annotation,)
+    origin, go_type = get_origin(kind), _go_type(annotation)
+    args = [arg for arg in get_args(kind) if arg is not NoneType]
+    if kind is object or kind is Any:
+        return lambda value, path: value
+    if origin in (Union, UnionType):
+        return _build_decoder(args[0], mode) if len(args) == 1 else _build_variant_decoder(args, mode)
+    if origin is Literal:
+        return partial(_decode_choice, args, next((item for item in markers if isinstance(item, Choice)), Choice()))
+    if origin in (list, tuple):  # the elements of a tuple must have one type
+        return partial(_decode_array, origin, _build_decoder(args[0], mode), go_type)
+    if origin is dict:
+        return partial(_decode_map, _build_decoder(args[1], mode), go_type)
+    if issubclass(kind, Struct):
+        return _build_struct_decoder(kind, mode)
+    if mode is not _Mode.INTERNAL and go_type == "time.Time":
+        return _decode_time
+    if mode is not _Mode.INTERNAL and kind is int:
+        return partial(_decode_integer, go_type)
+    return partial(_decode_scalar, kind, go_type)
+
+
+def _build_variant_decoder(kinds: list[Any], mode: _Mode) -> _Decoder:
+    by_tag = {kind.__struct_config__.tag: kind for kind in kinds}
+
+    def decode_variant(value: Any, path: str) -> Any:
+        for tag in value if isinstance(value, dict) else ():
+            if tag in by_tag:
+                return _decode(value[tag], by_tag[tag], mode)
+        raise ValueError(f"expected one of the keys {', '.join(by_tag)}")
+
+    return decode_variant
+
+
+def _build_struct_decoder(kind: Any, mode: _Mode) -> _Decoder:
+    fields = list_fields(kind)
+    if fields and fields[0].is_inline:
+        return lambda value, path: kind(_decode(value, fields[0].annotation, mode))
+    by_key = {field.key: (field, _build_decoder(field.annotation, mode)) for field in fields}
+    is_internal = mode is _Mode.INTERNAL
+    by_folded_key = {} if is_internal else {key.casefold(): entry for key, entry in by_key.items()}
+    is_strict = kind.__struct_config__.forbid_unknown_fields if is_internal else mode is _Mode.STRICT
+
+    def decode_struct(value: Any, path: str) -> Any:
+        if not isinstance(value, dict):
+            raise _type_error(value, path, _go_type(kind))
+        values = {}
+        for key, item in value.items():
+            entry = by_key.get(key) or by_folded_key.get(key.casefold())
+            if entry is None and is_strict:
+                raise ValueError(f"json: unknown field {quote(key)}")
+            if entry is not None and item is not None:
+                field, decoder = entry
+                values[field.name] = decoder(item, f"{path}.{field.key}")
+        if issubclass(kind, Verbatim):
+            values["given_keys"] = dict.fromkeys(values)
+        try:
+            return kind(**values)
+        except TypeError as error:  # a required field is missing
+            raise ValueError(f"{path}: {error}") from None
+
+    return decode_struct
+
+
+def _name(kind: Any) -> str:
+    return getattr(kind, "go_type", "") or getattr(kind, "__name__", "")
+
+
+def _go_type(kind: Any) -> str:
+    origin, args = get_origin(kind), get_args(kind)
+    if origin is Annotated:
+        return next((item.name for item in args if isinstance(item, GoType)), _go_type(args[0]))
+    if origin in (list, tuple):
+        return f"[]{_go_type(args[0])}"
+    if origin is dict:
+        return f"map[string]{_go_type(args[1])}"
+    return {str: "string", int: "int", bool: "bool"}.get(kind) or f"server.{_name(kind)}"
+
+
+def _decode_array(kind: type, element: _Decoder, go_type: str, value: Any, path: str) -> Any:
+    if not isinstance(value, list):
+        raise _type_error(value, path, go_type)
+    return kind(element(item, path) for item in value if item is not None)
+
+
+def _decode_map(element: _Decoder, go_type: str, value: Any, path: str) -> JsonObject:
+    if not isinstance(value, dict):
+        raise _type_error(value, path, go_type)
+    return {key: element(item, path) for key, item in value.items()}
+
+
+def _decode_scalar(kind: type, go_type: str, value: Any, path: str) -> Any:
+    if type(value) is not kind:
+        raise _type_error(value, path, go_type)
     return value
 
 
-def _decode_choice(value: Any, schema: Choice) -> str:
-    text = value.lower() if schema.ignore_case and isinstance(value, str) else value
-    if isinstance(text, str) and text in schema.values:
-        return text
-    raise invalid_json(schema.error or f"can not unmarshal {quote(json.dumps(value))}")
+def _decode_integer(go_type: str, value: Any, path: str) -> int:
+    minimum, maximum = _INTEGERS[go_type]
+    if type(value) is not int or not minimum <= value <= maximum:
+        raise _type_error(value, path, go_type)
+    return value
 
 
-def _decode_time(value: Any) -> str:
+def _decode_choice(values: list[str], rules: Choice, value: Any, path: str) -> str:
+    if isinstance(value, str):
+        text = value.lower() if rules.ignore_case else value
+        if text in values or text in rules.aliases:
+            return rules.aliases.get(text, text)
+    raise ValueError(rules.error or f"can not unmarshal {quote(json.dumps(value))}")
+
+
+def _decode_time(value: Any, path: str) -> str:
     if isinstance(value, str) and _TIME.fullmatch(value):
         return value
     if not isinstance(value, str):
-        raise invalid_json("Time.UnmarshalJSON: input is not a JSON string")
+        raise ValueError("Time.UnmarshalJSON: input is not a JSON string")
     layout = "2006-01-02T15:04:05Z07:00"
-    raise invalid_json(f'parsing time {quote(value)} as "{layout}": cannot parse {quote(value)} as "2006"')
+    raise ValueError(f'parsing time {quote(value)} as "{layout}": cannot parse {quote(value)} as "2006"')
 
 
 def _type_error(value: Any, path: str, expected: str) -> Exception:
     actual = _json_type(value)
     if actual == "number" and expected in _INTEGERS:
         actual = f"number {value}"
-    return invalid_json(f"json: cannot unmarshal {actual} into Go struct field {path} of type {expected}")
+    return ValueError(f"json: cannot unmarshal {actual} into Go struct field {path} of type {expected}")
 
 
 def _json_type(value: Any) -> str:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
+from services.jetstream_node.schema.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _DEFAULTS: Final = {int(error): (error.status, error.description) for error in ErrorCode}
@@ -22,7 +23,7 @@ class ApiError(Exception):
         self.description = description or default_text
         super().__init__(self.description)
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> JsonObject:
         """Return the `error` object of a response."""
         return {"code": self.code, "err_code": self.err_code, "description": self.description}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.subjects import short_hash
@@ -26,9 +26,9 @@ def compute_identity(stream: Stream) -> str:
     return short_hash(stream.created)
 
 
-def check_identity(stream: Stream, config: Config, headers: bytes) -> None:
+def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> None:
     """Raise ApiError if the requesting mirror or source expects a different stream identity."""
-    expected = _HEADER_REGEX.search(headers) if config["direct"] or config["sourcing"] else None
+    expected = _HEADER_REGEX.search(headers) if config.direct or config.sourcing else None
     if expected is not None and expected[1] and expected[1].decode(errors="replace") != compute_identity(stream):
         raise ApiError(
             ErrorCode.STREAM_IDENTITY_MISMATCH, f"consumer's stream identity does not match: {compute_identity(stream)}"

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 import random
-from typing import Any, Final
+from typing import Final
 
 import trio
 
-from services.jetstream_node.schema.config import Config
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.consumer_request import (
     ConsumerRequest,
     build_consumer_request,
@@ -21,6 +22,8 @@ from services.jetstream_node.sourcing.consumer_request import (
     list_sources,
 )
 from services.jetstream_node.sourcing.identity import parse_identity_error
+from services.jetstream_node.storage import commands, queries
+from services.jetstream_node.storage.queries import SourceView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.staging import is_staged
@@ -50,7 +53,7 @@ class _Link:
     def __init__(self) -> None:
         self.supports_sourcing = True
         self.identity = ""
-        self.error: dict[str, Any] | None = None
+        self.error: JsonObject | None = None
         self.gap = trio.Event()
         self.scope = trio.CancelScope()
 
@@ -96,20 +99,20 @@ class SourceLinks:
         for link in self._links.get(group, ())[index : index + 1]:
             link.gap.set()
 
-    async def build_info(self, stream: Stream) -> Config:
+    async def build_info(self, stream: Stream) -> JsonObject:
         """Return the `mirror` or `sources` field of stream info."""
         sources, links = list_sources(stream.config), self._links.get(stream.group)
         if not sources or links is None:
             return {}
-        is_mirror = stream.config["mirror"] is not None
-        states = (await self._store.query(stream.group, {"copies": {}}))["copies"]
+        is_mirror = stream.config.mirror is not None
+        states = (await self._store.query(stream.group, queries.Sources())).sources
         infos = [
             build_source_info(source, state, link.error, is_mirror=is_mirror)
             for source, state, link in zip(sources, states, links, strict=False)
         ]
         return {"mirror": infos[0]} if is_mirror else {"sources": infos}
 
-    async def _run_link(self, account: Account, stream: Stream, index: int, source: Config, link: _Link) -> None:
+    async def _run_link(self, account: Account, stream: Stream, index: int, source: StreamSource, link: _Link) -> None:
         retry_s = BACKOFF_MIN_S
         with link.scope:
             await self._enabled.wait()
@@ -129,15 +132,15 @@ class SourceLinks:
                     await trio.sleep(retry_s * random.uniform(*_JITTER))
                     retry_s = min(retry_s * 2, BACKOFF_MAX_S)
 
-    async def _consume(self, account: Account, stream: Stream, index: int, source: Config, link: _Link) -> None:
+    async def _consume(self, account: Account, stream: Stream, index: int, source: StreamSource, link: _Link) -> None:
         """Create the consumer on the origin and return when it must be recreated."""
         state = await self._query_state(stream, index)
-        link.identity = identity = link.identity or state["identity"]
-        was_recreated = state["identity"] not in ("", identity)
+        link.identity = identity = link.identity or state.identity
+        was_recreated = state.identity not in ("", identity)
         request = build_consumer_request(
             stream,
             source,
-            last_seq=0 if was_recreated else state["seq"],
+            last_seq=0 if was_recreated else state.seq,
             identity=identity,
             account=account.name,
             domain=self._domain,
@@ -146,10 +149,8 @@ class SourceLinks:
         )
         link.gap = trio.Event()
         # Subscribe before sending the request: messages may arrive before the response.
-        subscriptions = [(account.number, request.deliver, "", stream.group << GROUP_BITS | SOURCED)]
-        await self._store.execute(
-            stream.group, {"follow": {"source": index, "deliver": request.deliver, "identity": identity}}
-        )
+        subscriptions = [(account.number, request.config.deliver_subject, "", stream.group << GROUP_BITS | SOURCED)]
+        await self._store.execute(stream.group, commands.AttachSource(index, request.config.deliver_subject, identity))
         self._store.subscribe(subscriptions)
         try:
             await self._create_consumer(account, request)
@@ -160,16 +161,15 @@ class SourceLinks:
                     await link.gap.wait()
                     await trio.sleep(GAP_DELAY_S)
                     return
-                is_active = 0 <= (await self._query_state(stream, index))["active"] < STALL_TIMEOUT_NS
+                is_active = 0 <= (await self._query_state(stream, index)).active < STALL_TIMEOUT_NS
         finally:
             self._store.unsubscribe(subscriptions)
 
-    async def _query_state(self, stream: Stream, index: int) -> dict[str, Any]:
-        state: dict[str, Any] = (await self._store.query(stream.group, {"copies": {}}))["copies"][index]
-        return state
+    async def _query_state(self, stream: Stream, index: int) -> SourceView:
+        return (await self._store.query(stream.group, queries.Sources())).sources[index]
 
     async def _create_consumer(self, account: Account, request: ConsumerRequest) -> None:
-        body, responses, timeout_s = json.dumps(request.body).encode(), list[bytes](), FIRST_ATTEMPT_TIMEOUT_S
+        body, responses, timeout_s = request.encode(), list[bytes](), FIRST_ATTEMPT_TIMEOUT_S
         deadline = trio.current_time() + REQUEST_TIMEOUT_S
         while not responses and (remaining_s := deadline - trio.current_time()) > 0:
             responses = await self._requester.request(

@@ -92,8 +92,8 @@ def open_keys(
         FileKey(id=int.from_bytes(random_bytes(_ID_BYTES)), cipher=options.cipher, secret=random_bytes(KEY_BYTES)),
     )
     salt = random_bytes(_SALT_BYTES)
-    assignments = json.dumps([{"id": key.id, "cipher": key.cipher, "secret": key.secret.hex()} for key in keys])
-    ciphertext = _seal(_derive_wrapping_key(options.encryption_key, salt), assignments)
+    records = json.dumps([{"id": key.id, "cipher": key.cipher, "secret": key.secret.hex()} for key in keys])
+    ciphertext = _seal(_derive_wrapping_key(options.encryption_key, salt), records)
     return FileKeys(keys), json.dumps({"salt": salt.hex(), "keys": ciphertext.hex()})
 
 
@@ -102,12 +102,12 @@ def _unwrap_keys(stored: dict[str, str], options: JetStreamOptions) -> tuple[tup
     salt, ciphertext = bytes.fromhex(stored["salt"]), bytes.fromhex(stored["keys"])
     for key in filter(None, (options.encryption_key, options.previous_encryption_key)):
         try:
-            assignments = json.loads(_unseal(_derive_wrapping_key(key, salt), ciphertext))
+            records = json.loads(_unseal(_derive_wrapping_key(key, salt), ciphertext))
         except DecryptionError:
             continue
         return tuple(
-            FileKey(id=assignment["id"], cipher=assignment["cipher"], secret=bytes.fromhex(assignment["secret"]))
-            for assignment in assignments
+            FileKey(id=record["id"], cipher=record["cipher"], secret=bytes.fromhex(record["secret"]))
+            for record in records
         ), key
     raise DecryptionError("the store's encryption key does not match the configured key")
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from services.jetstream_node.storage.encryption import FileKeys, open_keys
-from services.jetstream_node.storage.meta_store import FILE as LIST
+from services.jetstream_node.storage.meta_store import FILE as META_FILE
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.files.atomic_write import CorruptFileError, quarantine_file, read_checksummed, write_checksummed
 
@@ -48,7 +48,7 @@ def read_keys(
     if not is_lost:
         with suppress(CorruptFileError):  # reported when the meta state is loaded
             # Fail early if these are not the store's keys. Otherwise every file would look corrupt.
-            keys.decrypt(read_checksummed(os.path.join(directory, LIST)) or "")
+            keys.decrypt(read_checksummed(os.path.join(directory, META_FILE)) or "")
     current = changed or stored
     if current is not None and contents != [current] * len(paths):
         for path in paths:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
+from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
@@ -45,7 +46,13 @@ class MetaStore:
     """The persistent meta state. `on_change` receives each stream change in log order."""
 
     def __init__(
-        self, store: WorkerClient, directory: str, *, keys: FileKeys, on_change: Callable[[AssignmentChange], None]
+        self,
+        store: WorkerClient,
+        directory: str,
+        *,
+        keys: FileKeys,
+        on_change: Callable[[AssignmentChange], None],
+        can_checkpoint: Callable[[], bool],
     ) -> None:
         self._store = store
         self._keys = keys
@@ -55,7 +62,7 @@ class MetaStore:
         self._removed: tuple[int, ...] = ()
         self._signals = GroupSignals()
         self.machine = MetaStateMachine()
-        self.can_checkpoint: Callable[[], bool] = lambda: True
+        self._can_checkpoint = can_checkpoint
         """Whether all applied entries have taken effect. Checkpointed entries are not replayed after a crash."""
 
     def load(self, *, discard: bool, clustered: bool, warn: Callable[[str], None]) -> None:
@@ -94,7 +101,7 @@ class MetaStore:
 
     def checkpoint(self) -> None:
         """Persist the meta state so that the Raft log can be compacted."""
-        if self.machine.applied == self._checkpoint_index or not self.can_checkpoint():
+        if self.machine.applied == self._checkpoint_index or not self._can_checkpoint():
             return
         state = self.machine.snapshot()
         try:
@@ -108,7 +115,7 @@ class MetaStore:
 
     def abandon(self, reason: str) -> None:
         """Quarantine or delete the checkpoint and write no more, because this node is leaving its meta group."""
-        self.can_checkpoint = lambda: False
+        self._can_checkpoint = lambda: False
         with suppress(FileNotFoundError):
             if self.machine.has_held_streams and os.path.exists(self._path):
                 quarantine_file(self._path, reason=reason)
@@ -121,7 +128,7 @@ class MetaStore:
             self._removed = removed
             self._store.operate_nowait(SetRemoved(removed))
 
-    def apply(self, index: int, entry: dict[str, Any]) -> AssignmentChange | None:
+    def apply(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed entry and return the stream change, if any."""
         change = self.machine.apply(index, entry)
         if change is not None:
@@ -147,7 +154,7 @@ class MetaStore:
         self._sync_removed_nodes()
         self._signals.notify(_SIGNAL_KEY)
 
-    async def commit(self, entry: Mapping[str, Any]) -> AssignmentChange | None:
+    async def commit(self, entry: MetaEntry) -> AssignmentChange | None:
         """Commit an entry and return the stream change, if any. Raise ApiError if this node is not the meta leader."""
         change: AssignmentChange | None = await self._store.propose(entry)
         return change

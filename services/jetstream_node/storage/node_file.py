@@ -12,11 +12,12 @@ from collections.abc import Callable
 from typing import Final
 
 import msgspec
+from msgspec import field
 
 from services.jetstream_node.meta.announcement import derive_node_id
 from services.jetstream_node.meta.bootstrap import BootstrapVote
+from services.jetstream_node.meta.entries import LEGACY_NODE_ID
 from services.jetstream_node.meta.meta_identity import LEGACY, UNKNOWN
-from services.jetstream_node.meta.state_machine import LEGACY_NODE_ID
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.meta_store import read_meta_state
 from services.shared.files.atomic_write import CorruptFileError, quarantine_file, read_checksummed, write_checksummed
@@ -29,9 +30,9 @@ STORE_FORMAT: Final = 1
 class StoredNode(msgspec.Struct, frozen=True):
     """The file contents. Release faf2cff uses only the first three fields."""
 
-    number: int
-    follows: int
-    heard: bool
+    node_id: int = field(name="number")
+    voted_for: int = field(name="follows")
+    group_exists: bool = field(name="heard")
     meta_id: int | None = None
     has_data: bool = False
     format: int = STORE_FORMAT
@@ -72,9 +73,9 @@ class NodeFile:
             return
         if text is not None:
             stored = parse_node_file(text)
-            self.node_id, self.has_data = stored.number, stored.has_data
-            self.vote = BootstrapVote(voted_for=stored.follows, group_exists=stored.heard)
-            self.meta_id = (LEGACY if stored.heard else UNKNOWN) if stored.meta_id is None else stored.meta_id
+            self.node_id, self.has_data = stored.node_id, stored.has_data
+            self.vote = BootstrapVote(voted_for=stored.voted_for, group_exists=stored.group_exists)
+            self.meta_id = (LEGACY if stored.group_exists else UNKNOWN) if stored.meta_id is None else stored.meta_id
             return
         # A store with a WAL but no node file predates node IDs.
         self.node_id = LEGACY_NODE_ID if os.path.exists(os.path.join(directory, "log")) else derive_node_id(name)
@@ -99,4 +100,4 @@ def _find_node_id(directory: str, name: str, keys: FileKeys) -> int:
         machine = read_meta_state(directory, keys)
     except (CorruptFileError, DecryptionError, ValueError):
         return 0
-    return next((node.number for node in machine.nodes.values() if node.name == name), 0)
+    return next((node.node_id for node in machine.nodes.values() if node.name == name), 0)

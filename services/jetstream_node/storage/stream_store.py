@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.storage.commands import Command
+from services.jetstream_node.storage.queries import Query, RaftStatus
 from services.jetstream_node.streams.subjects import Subscription
 from services.shared.engine.operations import Operation
+
+T = TypeVar("T")
 
 
 class StreamStore(Protocol):
@@ -22,10 +26,10 @@ class StreamStore(Protocol):
     async def remove(self, group: int) -> None:
         """Delete the local replica of a stream."""
 
-    async def execute(self, group: int, command: Mapping[str, Any]) -> dict[str, Any]:
+    async def execute(self, group: int, command: Command[T]) -> T:
         """Execute a command on a stream that this node leads."""
 
-    async def query(self, group: int, request: Mapping[str, Any]) -> dict[str, Any]:
+    async def query(self, group: int, query: Query[T]) -> T:
         """Run a read-only query on a stream."""
 
     async def operate(self, operation: Operation) -> Mapping[str, Any]:
@@ -34,7 +38,7 @@ class StreamStore(Protocol):
     def operate_nowait(self, operation: Operation) -> None:
         """Submit an operation that cannot fail, without waiting for it."""
 
-    async def raft_status(self, group: int) -> dict[str, Any]:
+    async def raft_status(self, group: int) -> RaftStatus:
         """Return this node's view of a Raft group."""
 
     async def confirm_leadership(self, group: int) -> None:

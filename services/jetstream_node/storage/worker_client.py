@@ -6,13 +6,19 @@ import itertools
 import json
 import random
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Protocol, assert_never
+from typing import Any, Final, Protocol, TypeVar, assert_never
 
 import msgspec
 import trio
 
-from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.meta.entries import MetaEntry, decode_entry
+from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.commands import Command
+from services.jetstream_node.storage.queries import Query, RaftStatus
+from services.jetstream_node.streams.advisories import Notification
 from services.jetstream_node.streams.staging import engine_config
 from services.jetstream_node.streams.subjects import Subscription
 from services.shared.engine.operations import Incident, Operation
@@ -35,11 +41,13 @@ from services.shared.telemetry.log import Logger
 
 EVENTS_MAX: Final = 512
 
+T = TypeVar("T")
+
 
 class WorkerListener(Protocol):
     """Receives unsolicited events from the stream worker."""
 
-    def on_meta_entry(self, index: int, entry: dict[str, Any]) -> Any:
+    def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed meta entry and return the result for its proposer."""
 
     def on_meta_snapshot(self, index: int, state: str) -> None:
@@ -53,9 +61,6 @@ class WorkerListener(Protocol):
 
     def on_incident(self, group: int, incident: Incident) -> None:
         """Handle an incident on a local replica."""
-
-    def on_notification(self, group: int, notification: Mapping[str, Any]) -> None:
-        """Handle a stream or consumer notification."""
 
 
 class _Waiter:
@@ -102,16 +107,18 @@ class WorkerClient:
         self.failure = ""
         """The current WAL write error, or an empty string."""
 
-    async def run(self, listener: WorkerListener) -> None:
-        """Dispatch worker events until cancelled."""
+    async def run(self, listener: WorkerListener, notify: Callable[[int, Notification], None]) -> None:
+        """Dispatch worker events until cancelled. `notify` receives each notification with its group."""
         while True:
             await trio.lowlevel.wait_readable(self._worker.events_fd)
             while events := self._worker.events(at_most=EVENTS_MAX):
                 for event in events:
-                    self._handle_event(event, listener)
+                    self._handle_event(event, listener, notify)
                 await trio.lowlevel.checkpoint()
 
-    def _handle_event(self, event: StreamEvent, listener: WorkerListener) -> None:
+    def _handle_event(
+        self, event: StreamEvent, listener: WorkerListener, notify: Callable[[int, Notification], None]
+    ) -> None:
         match event:
             case RequestCompleted(request_id, failure=RequestFailure() as failure):
                 self._resolve(request_id, ApiError(failure.err_code, failure.description, code=failure.code))
@@ -121,11 +128,11 @@ class WorkerClient:
             case ArchiveChunk(request_id, next_seq, data):
                 self._resolve(request_id, (next_seq, data))
             case StreamNotification(group, text):
-                listener.on_notification(group, json.loads(text))
+                notify(group, msgspec.json.decode(text, type=Notification))
             case MetaEntryCommitted(index, data):
                 entry = json.loads(data)
                 proposer = entry.pop("by", [0, 0])
-                outcome = listener.on_meta_entry(index, entry)
+                outcome = listener.on_meta_entry(index, decode_entry(entry))
                 if proposer[0] == self.incarnation:
                     self._resolve(proposer[1], outcome)
             case MetaSnapshotReceived(index, state):
@@ -158,14 +165,16 @@ class WorkerClient:
         send(request_id)
         return await waiter.result()
 
-    async def propose(self, entry: Mapping[str, Any]) -> Any:
+    async def propose(self, entry: MetaEntry) -> Any:
         """Propose a meta entry and return the result of applying it.
 
         Raise ApiError if this node is not the meta leader.
         """
 
         def send(request_id: int) -> None:
-            self._worker.propose(json.dumps({**entry, "by": [self.incarnation, request_id]}).encode(), request_id)
+            self._worker.propose(
+                json.dumps({**to_json(entry), "by": [self.incarnation, request_id]}).encode(), request_id
+            )
 
         return await self._request(send)
 
@@ -175,7 +184,7 @@ class WorkerClient:
 
     async def open(self, assignment: StreamAssignment) -> None:
         identity = StreamIdentity(
-            name=assignment.config["name"],
+            name=assignment.config.name,
             account=self._account_id_of(assignment.account),
             group=assignment.group,
             origin=self.incarnation,
@@ -184,25 +193,25 @@ class WorkerClient:
             seed=random.getrandbits(63),
             payload_bytes_max=self._payload_bytes_max,
         )
-        config = json.dumps(engine_config(assignment.config))
+        config = json.dumps(to_json(engine_config(assignment.config)))
         await self._request(
             lambda request_id: self._worker.open_stream(
-                identity, config, request_id, initial_voters=assignment.birth, nodes=assignment.hosts
+                identity, config, request_id, initial_voters=assignment.initial_voters, nodes=assignment.hosts
             )
         )
 
     async def remove(self, group: int) -> None:
         await self._request(lambda request_id: self._worker.remove_stream(group, request_id))
 
-    async def execute(self, group: int, command: Mapping[str, Any]) -> dict[str, Any]:
-        text = json.dumps(command)
-        response: dict[str, Any] = await self._request(lambda request_id: self._worker.command(group, text, request_id))
-        return response
+    async def execute(self, group: int, command: Command[T]) -> T:
+        text = json.dumps(to_json(command))
+        response = await self._request(lambda request_id: self._worker.command(group, text, request_id))
+        return from_json(response, command.result_type())
 
-    async def query(self, group: int, request: Mapping[str, Any]) -> dict[str, Any]:
-        text = json.dumps(request)
-        response: dict[str, Any] = await self._request(lambda request_id: self._worker.query(group, text, request_id))
-        return response
+    async def query(self, group: int, query: Query[T]) -> T:
+        text = json.dumps(to_json(query))
+        response = await self._request(lambda request_id: self._worker.query(group, text, request_id))
+        return from_json(response, query.result_type())
 
     async def operate(self, operation: Operation) -> Mapping[str, Any]:
         response: Mapping[str, Any] = await self._request(
@@ -213,9 +222,9 @@ class WorkerClient:
     def operate_nowait(self, operation: Operation) -> None:
         self._worker.operate(operation)
 
-    async def raft_status(self, group: int) -> dict[str, Any]:
-        response: dict[str, Any] = await self._request(lambda request_id: self._worker.group_status(group, request_id))
-        return response
+    async def raft_status(self, group: int) -> RaftStatus:
+        response = await self._request(lambda request_id: self._worker.group_status(group, request_id))
+        return msgspec.convert(response, RaftStatus)
 
     async def confirm_leadership(self, group: int) -> None:
         await self._request(lambda request_id: self._worker.confirm_leadership(group, request_id))

@@ -14,9 +14,9 @@ from urllib.parse import quote
 
 from services.jetstream_node.backup.archive import END
 from services.jetstream_node.backup.consumers import encode_archive_head
+from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.storage.encryption import DecryptionError
 from services.jetstream_node.store_command.reader import StoredReplica, StoreReader, open_store
-from services.jetstream_node.streams.config import build_stream_config, render_stream_config
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.layers import S2Session
 from services.shared.files.directory_lock import DirectoryLockedError
@@ -80,8 +80,8 @@ def _process_replicas(store: StoreReader, arguments: argparse.Namespace) -> int:
         except OSError as error:
             problems += _report(f"{replica.path} {_printable(replica.name)}", [f"cannot be opened: {error}"])
             continue
-        info = store.query("info")
-        label, state = _printable(f"{replica.account or '?'} > {info['config']['name']}"), info["state"]
+        info = store.info()
+        label, state = _printable(f"{replica.account or '?'} > {info.config.name}"), info.state
         print(
             f"[{number}/{len(replicas)}] {label}: {state['messages']} messages "
             f"({state['first_seq']} to {state['last_seq']}), "
@@ -109,7 +109,7 @@ def _report(label: str, findings: list[str]) -> int:
 
 def _read(store: StoreReader) -> Iterator[bytes]:
     """Yield the messages of the open replica, printing progress to stderr."""
-    last, due = store.query("info")["state"]["last_seq"], time.monotonic() + PROGRESS_S
+    last, due = store.info().state["last_seq"], time.monotonic() + PROGRESS_S
     for chunk in store.read_chunks():
         if time.monotonic() > due:
             due = time.monotonic() + PROGRESS_S
@@ -122,15 +122,15 @@ def _file_name(name: str) -> str:
 
 
 def _export(store: StoreReader, replica: StoredReplica, target: Path) -> None:
-    info, compressor = store.query("info"), S2Session("s2_fast")
+    info, compressor = store.info(), S2Session("s2_fast")
     owner = replica.account if replica.account and not replica.is_quarantined else os.path.basename(replica.path)
-    directory = target / _file_name(owner) / _file_name(info["config"]["name"])
+    directory = target / _file_name(owner) / _file_name(info.config.name)
     directory.mkdir(parents=True, mode=0o700)
     with (directory / "stream.tar.s2").open("wb") as archive:
-        archive.write(compressor.compress(encode_archive_head(info["state"], store.query("states")["consumers"])))
+        archive.write(compressor.compress(encode_archive_head(info.state, store.consumers())))
         archive.writelines(map(compressor.compress, _read(store)))
         archive.write(compressor.compress(END))
     # Written last: an interrupted export cannot be restored by mistake.
-    metadata = {"config": render_stream_config(build_stream_config(info["config"])), "state": info["state"]}
+    metadata = {"config": render_config(info.config), "state": info.state}
     (directory / "backup.json").write_text(json.dumps(metadata, indent=2), encoding="utf-8")
     print(f"  exported to {directory}")

@@ -7,12 +7,17 @@ import json
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 
-from services.jetstream_node.backup.consumers import JsonObject
-from services.jetstream_node.meta.state_machine import LEGACY_NODE_ID, MetaStateMachine
+from services.jetstream_node.meta.entries import LEGACY_NODE_ID, decode_entry
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
 from services.jetstream_node.storage.encryption import FileKeys, open_keys
 from services.jetstream_node.storage.key_files import FILES as KEY_FILES
@@ -37,6 +42,13 @@ class StoredReplica(Struct, frozen=True, kw_only=True):
     is_quarantined: bool
 
 
+class StoredStream(Struct, frozen=True):
+    """A replica's own configuration, and its state in API format."""
+
+    config: StreamConfig
+    state: JsonObject
+
+
 class Chunk(Struct, frozen=True):
     """Messages in archive encoding, and the next sequence to read (0 at the end)."""
 
@@ -52,7 +64,7 @@ class StoreReader:
         self._findings: list[str] = []
         stored = [self._read(name) for name in KEY_FILES]
         keys = open_keys(next(filter(None, stored)), settings, random_bytes=bytes)[0] if any(stored) else FileKeys()
-        self._node = parse_node_file(text).number if (text := self._read(NODE_FILE)) else LEGACY_NODE_ID
+        self._node = parse_node_file(text).node_id if (text := self._read(NODE_FILE)) else LEGACY_NODE_ID
         self._store = OfflineStore(directory, self._node, [(key.id, key.cipher, key.secret) for key in keys.keys])
         try:
             self._machine = read_meta_state(directory, keys)
@@ -60,7 +72,7 @@ class StoreReader:
             self._machine = MetaStateMachine()
             self._findings.append(str(error))
         for index, data in self._store.meta_entries(self._machine.applied):
-            self._machine.apply(index, json.loads(data))
+            self._machine.apply(index, decode_entry(json.loads(data)))
 
     def _read(self, name: str) -> str | None:
         try:
@@ -80,7 +92,7 @@ class StoreReader:
         groups = {
             assignment.group
             for assignment in assignments.values()
-            if self._node in assignment.peers and assignment.config["storage"] == "file"
+            if self._node in assignment.peers and assignment.config.storage == "file"
         }
         with suppress(FileNotFoundError):
             groups.update(int(name) for name in os.listdir(streams_dir) if name.isdecimal())
@@ -88,7 +100,7 @@ class StoreReader:
         for path in (*(os.path.join(streams_dir, str(group)) for group in sorted(groups)), *quarantine_paths):
             if (number := os.path.basename(path).partition("-")[0]).isdecimal():
                 assignment = assignments.get(int(number))
-                account, name = (assignment.account, assignment.config["name"]) if assignment else ("", "")
+                account, name = (assignment.account, assignment.config.name) if assignment else ("", "")
                 yield StoredReplica(
                     path=path, group=int(number), account=account, name=name, is_quarantined=path in quarantine_paths
                 )
@@ -97,10 +109,16 @@ class StoreReader:
         """Open a replica and apply all its WAL entries, including a tail that may be unacknowledged."""
         self._store.open_stream(replica.path, None if replica.is_quarantined else replica.group)
 
-    def query(self, kind: str) -> JsonObject:
-        """Run a query such as `info` or `states` on the open replica."""
-        response: JsonObject = json.loads(self._store.query(json.dumps({kind: {}})))
-        return response
+    def info(self) -> StoredStream:
+        """Return the configuration and state of the open replica."""
+        return from_json(self._query(queries.Info()), StoredStream)
+
+    def consumers(self) -> list[queries.ConsumerBackup]:
+        """Return the consumers of the open replica."""
+        return from_json(self._query(queries.ConsumerStates()), queries.ConsumerBackups).consumers
+
+    def _query(self, query: queries.Query[Any]) -> object:
+        return json.loads(self._store.query(json.dumps(to_json(query))))
 
     def read_chunks(self) -> Iterator[Chunk]:
         """Yield all messages of the open replica, verifying checksums.
@@ -110,7 +128,7 @@ class StoreReader:
         chunk = Chunk(1, b"")
         while chunk.next_seq:
             yield (chunk := Chunk(*self._store.archive(chunk.next_seq, CHUNK_BYTES)))
-        if lost := self.query("info")["state"].get("lost"):
+        if lost := self.info().state.get("lost"):
             self._findings.append(f"{len(lost['msgs'])} message(s) are damaged, from sequence {min(lost['msgs'])}")
 
 

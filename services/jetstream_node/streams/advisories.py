@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from services.jetstream_node.streams.subjects import short_hash
 from services.shared.wire.json_text import encode_json
@@ -13,6 +13,23 @@ from services.shared.wire.json_text import encode_json
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
 _METRIC: Final = "$JS.EVENT.METRIC"
 _TYPE: Final = "io.nats.jetstream"
+
+
+class Notification(Struct, frozen=True):
+    """An event in a stream or consumer, reported by the stream worker. `kind` determines which fields are set."""
+
+    kind: str = field(name="what")
+    consumer: str = ""
+    source: int = 0
+    consumer_seq: int = 0
+    stream_seq: int = 0
+    deliveries: int = 0
+    ack_time: int = 0
+    reason: str | None = None
+    group: str = ""
+    pinned_id: str = ""
+    batch: str = ""
+    pause_until: str = ""
 
 
 class Advisory(Struct, frozen=True, kw_only=True):
@@ -113,7 +130,7 @@ def consumer_action(stream: str, consumer: str, action: str) -> Advisory:
     )
 
 
-def consumer_pause(stream: str, consumer: str, response: Mapping[str, Any]) -> Advisory:
+def consumer_pause(stream: str, consumer: str, *, paused: bool, pause_until: str) -> Advisory:
     """Build the advisory for a paused or resumed consumer."""
     return Advisory(
         subject=f"{_PREFIX}.CONSUMER.PAUSE.{stream}.{consumer}",
@@ -121,8 +138,8 @@ def consumer_pause(stream: str, consumer: str, response: Mapping[str, Any]) -> A
         payload={
             "stream": stream,
             "consumer": consumer,
-            "paused": response["paused"],
-            "pause_until": response["pause_until"],
+            "paused": paused,
+            "pause_until": pause_until,
         },
     )
 
@@ -154,9 +171,9 @@ _PIN_EVENTS: Final = {
 }
 
 
-def from_stream_event(account: str, stream: str, notification: Mapping[str, Any]) -> Advisory | None:
+def from_notification(account: str, stream: str, notification: Notification) -> Advisory | None:
     """Return the advisory for a stream worker notification, or None if it has none."""
-    event_type, consumer = notification["what"], notification.get("consumer", "")
+    event_type, consumer = notification.kind, notification.consumer
     if event_type == "batch_abandoned":
         return Advisory(
             subject=f"{_PREFIX}.STREAM.BATCH_ABANDONED.{stream}",
@@ -164,8 +181,8 @@ def from_stream_event(account: str, stream: str, notification: Mapping[str, Any]
             payload={
                 "account": account,
                 "stream": stream,
-                "batch": notification["batch"],
-                "reason": notification["reason"],
+                "batch": notification.batch,
+                "reason": notification.reason,
             },
         )
     origin = {"stream": stream, "consumer": consumer}
@@ -175,10 +192,10 @@ def from_stream_event(account: str, stream: str, notification: Mapping[str, Any]
             subject=f"{_METRIC}.CONSUMER.ACK.{stream}.{consumer}",
             kind="consumer_ack",
             family="metric",
-            payload=origin | {name: notification[name] for name in keys},
+            payload=origin | {name: getattr(notification, name) for name in keys},
         )
     if event_type == "resumed":
-        return consumer_pause(stream, consumer, {**notification, "paused": False})
+        return consumer_pause(stream, consumer, paused=False, pause_until=notification.pause_until)
     if event_type in _PIN_EVENTS:
         origin = {"account": account, **origin}
     template = _MESSAGE_EVENTS.get(event_type) or _PIN_EVENTS.get(event_type)
@@ -188,5 +205,6 @@ def from_stream_event(account: str, stream: str, notification: Mapping[str, Any]
     return Advisory(
         subject=f"{_PREFIX}.CONSUMER.{event}.{stream}.{consumer}",
         kind=kind,
-        payload=origin | {name: notification[name] for name in names if name in notification},
+        payload=origin
+        | {name: getattr(notification, name) for name in names if getattr(notification, name) is not None},
     )

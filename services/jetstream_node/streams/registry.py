@@ -7,11 +7,11 @@ Messages belong to the stream worker.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
-from services.jetstream_node.schema.config import Config
-from services.jetstream_node.streams.config import build_stream_config
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.subject_index import SubjectIndex
 from services.shared.config.options.accounts import AccountJetStream
 
@@ -21,7 +21,7 @@ class Consumer:
 
     __slots__ = ("config", "created", "name", "watch")
 
-    def __init__(self, name: str, config: Config, created: str, watch: int = 0) -> None:
+    def __init__(self, name: str, config: ConsumerConfig, created: str, watch: int = 0) -> None:
         self.name = name
         self.config = config
         self.created = created
@@ -29,30 +29,29 @@ class Consumer:
 
 
 class Stream:
-    """A stream's assignment, its full configuration and, on its leader, its consumers.
+    """A stream's assignment and, on its leader, its consumers.
 
     `pending_consumers` are still being created. They count toward limits and conflict checks.
     """
 
-    __slots__ = ("assignment", "config", "consumers", "pending_consumers")
+    __slots__ = ("assignment", "consumers", "pending_consumers")
 
     def __init__(self, assignment: StreamAssignment) -> None:
         self.consumers: dict[str, Consumer] = {}
-        self.pending_consumers: dict[str, Config] = {}
-        self.update(assignment)
-
-    def update(self, assignment: StreamAssignment) -> None:
-        """Replace the assignment and the configuration derived from it."""
+        self.pending_consumers: dict[str, ConsumerConfig] = {}
         self.assignment = assignment
-        self.config: Config = build_stream_config(assignment.config)
+
+    @property
+    def config(self) -> StreamConfig:
+        """The assigned configuration."""
+        return self.assignment.config
 
     @property
     def name(self) -> str:
         """The stream name, which is immutable."""
-        name: str = self.config["name"]
-        return name
+        return self.config.name
 
-    def other_consumer_configs(self, name: str) -> Iterable[Config]:
+    def other_consumer_configs(self, name: str) -> Iterable[ConsumerConfig]:
         """Yield the configuration of every consumer except `name`, including pending ones."""
         yield from (consumer.config for consumer in self.consumers.values() if consumer.name != name)
         yield from (config for other, config in self.pending_consumers.items() if other not in (name, *self.consumers))
@@ -83,14 +82,14 @@ class Account:
         self.requests = 0
         self.errors = 0
 
-    def overlap_candidates(self, config: Config) -> list[Config]:
+    def overlap_candidates(self, config: StreamConfig) -> list[StreamConfig]:
         """Return the configurations of the streams whose subjects may overlap with those in `config`."""
-        return [self.streams[name].config for name in self.subjects.candidates(config["subjects"])]
+        return [self.streams[name].config for name in self.subjects.candidates(config.subjects)]
 
     def reserved_bytes(self, storage: str) -> int:
         """Return the sum of `max_bytes` over all replicas of the streams with this storage type."""
-        configs = [stream.config for stream in self.streams.values() if stream.config["storage"] == storage]
-        return sum(max(config["max_bytes"], 0) * config["num_replicas"] for config in configs)
+        configs = [stream.config for stream in self.streams.values() if stream.config.storage == storage]
+        return sum(max(config.max_bytes, 0) * config.num_replicas for config in configs)
 
 
 class Registry:
@@ -121,22 +120,22 @@ class Registry:
         )
         if account is None or assignment is None:
             return
-        name = assignment.config["name"]
+        name = assignment.config.name
         if name in account.streams:
-            account.subjects.remove(name, account.streams[name].config["subjects"])
+            account.subjects.remove(name, account.streams[name].config.subjects)
         if change.after is None:
             account.streams.pop(name, None)
             self.by_group.pop(assignment.group, None)
         elif assignment.group in self.by_group:
-            self.by_group[assignment.group][1].update(assignment)
+            self.by_group[assignment.group][1].assignment = assignment
         else:
             stream = account.streams[name] = Stream(assignment)
             self.by_group[assignment.group] = account, stream
         if name in account.streams:
-            account.subjects.add(name, account.streams[name].config["subjects"])
+            account.subjects.add(name, account.streams[name].config.subjects)
 
 
-def render_limits(limits: AccountJetStream) -> dict[str, Any]:
+def render_limits(limits: AccountJetStream) -> JsonObject:
     """Return account limits in API response format."""
     return {
         "max_memory": limits.max_memory_bytes,

@@ -8,26 +8,25 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.jetstream_node.schema.config import Config
+from msgspec.structs import replace
+
+from services.jetstream_node.schema.stream_config import StreamConfig
 
 STAGED_KEY: Final = "natsfleet.migrating"
-_SUSPENDED: Final = {
-    "retention": "limits",
-    "max_msgs": -1,
-    "max_bytes": -1,
-    "max_msgs_per_subject": -1,
-    "subject_delete_marker_ttl": 0,
-}
 
 
-def is_staged(config: Config) -> bool:
+def is_staged(config: StreamConfig) -> bool:
     """Return whether a stream is being imported."""
-    return STAGED_KEY in config.get("metadata", ())
+    return STAGED_KEY in config.metadata
 
 
-def engine_config(config: Config) -> Config:
+def engine_config(config: StreamConfig) -> StreamConfig:
     """Return the configuration for the stream worker, with limits suspended while the stream is staged.
 
     A staged stream learns of deletions late, so its own limits would remove messages that the origin still has.
     """
-    return config | _SUSPENDED if is_staged(config) else config
+    if not is_staged(config):
+        return config
+    return replace(
+        config, retention="limits", max_msgs=-1, max_bytes=-1, max_msgs_per_subject=-1, subject_delete_marker_ttl=0
+    )

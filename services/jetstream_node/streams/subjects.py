@@ -41,9 +41,9 @@ def iter_stream_subscriptions(account: Account, stream: Stream, *, domain: str) 
     if is_staged(stream.config):
         return
     tag = stream.group << GROUP_BITS
-    for subject in stream.config["subjects"]:
+    for subject in stream.config.subjects:
         yield account.number, subject, "", tag | PUBLISH
-    if stream.config["allow_direct"]:
+    if stream.config.allow_direct:
         for prefix in api_prefixes(domain):
             yield account.number, f"{prefix}DIRECT.GET.{stream.name}", "_sys_", tag | DIRECT_GET
             yield account.number, f"{prefix}DIRECT.GET.{stream.name}.>", "_sys_", tag | DIRECT_GET
@@ -57,8 +57,8 @@ def iter_consumer_subscriptions(
     name = f"{stream.name}.{consumer.name}"
     for prefix in api_prefixes(domain):
         yield account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", "", tag | PULL
-    if consumer.config["ack_policy"] in ("all", "explicit"):
+    if consumer.config.ack_policy in ("all", "explicit"):
         yield account.number, f"$JS.ACK.{name}.>", "", tag | ACK
         yield account.number, f"$JS.ACK.{domain or '_'}.{short_hash(account.name)}.{name}.>", "", tag | ACK
-    if consumer.config["flow_control"]:
+    if consumer.config.flow_control:
         yield account.number, f"$JS.FC.{name}.>", "", tag | FLOW

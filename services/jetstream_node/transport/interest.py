@@ -47,6 +47,6 @@ class InterestWatches:
             self._store.unwatch(watch)
 
     def on_interest(self, watch: int, interested: bool) -> None:
-        """Handle an `interest` event from the engine."""
+        """Handle an interest change from the engine."""
         if (on_change := self._callbacks.get(watch)) is not None:
             on_change(interested)

@@ -9,13 +9,13 @@ from typing import Final, TypeAlias
 import trio
 
 from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.transport.tags import RESPONSE_TAG
 from services.shared.engine.events import Delivery
 
-RESPONSE_TAG: Final = 2 << 32
-"""First subscription tag for responses to this node's requests."""
 _INBOX_PREFIX: Final = "$JSC.R."
 _ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
 _TOKEN_CHARS: Final = 8
+NUID_CHARS: Final = 22
 LIVENESS_CHECK_S: Final = 0.2
 """Interval between checks that the remaining responders are still online."""
 
@@ -34,7 +34,7 @@ class Requester:
         self._inboxes: set[tuple[int, str]] = set()
 
     def on_message(self, event: Delivery) -> None:
-        """Pass the response in a `deliver` event to the pending request."""
+        """Pass the response in a delivery to the pending request."""
         channel = self._pending.get(event.subject.decode(errors="replace"))
         if channel is not None:
             channel.send_nowait(event.payload)
@@ -75,6 +75,6 @@ class Requester:
         return responses
 
 
-def generate_token() -> str:
+def generate_token(length: int = _TOKEN_CHARS) -> str:
     """Return a random subject token."""
-    return "".join(random.choices(_ALPHABET, k=_TOKEN_CHARS))
+    return "".join(random.choices(_ALPHABET, k=length))

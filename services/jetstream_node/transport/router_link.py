@@ -56,6 +56,11 @@ class RouterLink:
         self._log.warn(f"JetStream lost its link to the router ({reason}); reconnecting")
         self._closed.set()
 
+    @property
+    def defers_to_hub(self) -> bool:
+        """Whether the router forwards API requests to the hub."""
+        return self._local_info.defers_to_hub
+
     def defer_to_hub(self, defers: bool) -> None:
         """Tell the router whether to forward API requests to the hub."""
         self._local_info = JetStreamInfo(defers_to_hub=defers)

@@ -1,4 +1,7 @@
-"""JetStream API client for a migration. nats-py's own classes would drop configuration fields that they do not know."""
+"""JetStream API client for a migration.
+
+Configurations stay plain JSON: they are written back to the source, and a struct would drop the fields it does not know.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from nats.aio.client import Client
 
 from services.jetstream_node.api.import_handler import Fragment, ImportBatch
 from services.jetstream_node.backup.consumers import SequencePair
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.fields import JsonObject
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError
 
@@ -45,7 +48,7 @@ class StreamState(msgspec.Struct, frozen=True):
 class StreamInfo(msgspec.Struct, frozen=True):
     """A stream's configuration and state."""
 
-    config: Config
+    config: JsonObject
     state: StreamState
     created: str = ""
 
@@ -69,7 +72,7 @@ class ConsumerInfo(msgspec.Struct, frozen=True):
     """A consumer's configuration and position."""
 
     name: str
-    config: Config
+    config: JsonObject
     delivered: SequencePair
     ack_floor: SequencePair
     num_ack_pending: int = 0

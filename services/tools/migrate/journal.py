@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.fields import JsonObject
 from services.shared.files.atomic_write import write_atomically
 from services.tools.command import CommandError
 from services.tools.migrate.api import StreamState
@@ -17,8 +17,8 @@ class StreamRecord(msgspec.Struct):
     """A source stream as it was before the cut-over."""
 
     created: str
-    config: Config
-    consumers: dict[str, Config] = {}
+    config: JsonObject
+    consumers: dict[str, JsonObject] = {}
     at_cutover: StreamState = StreamState()
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from services.jetstream_node.api.import_handler import ImportBatch
-from services.jetstream_node.schema.config import Config
-from services.jetstream_node.streams.staging import STAGED_KEY, is_staged
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.streams.staging import STAGED_KEY
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import CommandError, progress
 from services.tools.migrate import freeze
@@ -131,8 +131,7 @@ class Migration:
             raise CommandError("the source account has no streams")
         for name in self._journal.streams.keys() - {stream.name for stream in streams}:
             await self._discard(name)
-        # Copy origins first, so that a message that leaves a work queue meanwhile is found in the stream that sources
-        # it.
+        # Copy origins first: a message that leaves a work queue meanwhile is then found in the sourcing stream.
         streams.sort(key=lambda stream: stream.has_origin)
         self._journal.streams = {stream.name: StreamRecord(stream.created, stream.config) for stream in streams}
         self._save()
@@ -155,7 +154,7 @@ class Migration:
             if check_consumers:
                 await copy_consumers(target, name, record.consumers)
 
-    def _target_config(self, config: Config) -> Config:
+    def _target_config(self, config: JsonObject) -> JsonObject:
         filtered = {
             key: value for key, value in config.items() if key != "placement" or not self._settings.drop_placement
         }
@@ -190,7 +189,7 @@ class Migration:
             journal.phase = "activating"
             self._save()
         for name, record in journal.streams.items():
-            if is_staged((await self._target.stream(name)).config):
+            if STAGED_KEY in (await self._target.stream(name)).config.get("metadata", ()):
                 active = await self._target.read(
                     StreamInfo, f"STREAM.UPDATE.{name}", self._target_config(record.config)
                 )

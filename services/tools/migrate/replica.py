@@ -8,7 +8,7 @@ from typing import Final
 from services.jetstream_node.api.import_handler import ImportBatch
 from services.jetstream_node.backup.archive import encode_entry
 from services.jetstream_node.backup.consumers import ConsumerState, SequencePair
-from services.jetstream_node.schema.config import Config
+from services.jetstream_node.schema.fields import JsonObject
 from services.shared.engine.archives import SequenceRange
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.tools.command import progress
@@ -59,7 +59,7 @@ def merge_ranges(sequences: Iterable[int]) -> list[SequenceRange]:
     return joined
 
 
-async def copy_consumers(target: JetStream, stream: str, configs: Mapping[str, Config]) -> None:
+async def copy_consumers(target: JetStream, stream: str, configs: Mapping[str, JsonObject]) -> None:
     """Replace all consumers of the staged stream with these."""
     for name in await target.names(f"CONSUMER.NAMES.{stream}"):
         await target.find(object, f"CONSUMER.DELETE.{stream}.{name}", missing=ErrorCode.CONSUMER_NOT_FOUND)
@@ -97,7 +97,7 @@ async def fetch_consumer_states(
             states[consumer.name] = ConsumerState(rewound, rewound, pending={})
             progress(
                 f"  warning: consumer {stream.name} > {consumer.name} has {consumer.num_ack_pending} "
-                f"unacknowledged message(s) that "
-                f"the source does not list; it will receive sequences {floor + 1} to {consumer.delivered.stream_seq} again"
+                f"unacknowledged message(s) that the source does not list; it will receive sequences {floor + 1} to "
+                f"{consumer.delivered.stream_seq} again"
             )
     return states

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import trio
 
-from services.jetstream_node.components import ANNOUNCEMENT_TAG, RPC_TAG, Components
+from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.resources import NodeResources
-from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.storage.encryption import FileKeys
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.streams.registry import Account
-from services.jetstream_node.transport.requester import RESPONSE_TAG
+from services.jetstream_node.wiring import Core, build_api, build_core
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, SYSTEM_ACCOUNT, AccountNumbers
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.cluster import ClusterOptions
@@ -60,8 +59,9 @@ class Node:
         self._storage_epoch = rng.getrandbits(31) | 1
         self._starts = 0
         self._scope = trio.CancelScope()
-        self.thread: SimulatedWorker | None = None
-        self.parts: Components
+        self.worker: SimulatedWorker | None = None
+        self.core: Core
+        self._node: JetStreamNode
 
     @property
     def server_id(self) -> str:
@@ -79,26 +79,31 @@ class Node:
     def kill(self) -> None:
         """Simulate a process crash."""
         self._scope.cancel()
-        if self.thread is not None:
-            self.thread.close()
-            self.thread = None
+        if self.worker is not None:
+            self.worker.close()
+            self.worker = None
 
     async def run(self) -> None:
         """Start the node and serve until it is killed."""
         self._starts += 1
         self._scope = trio.CancelScope()
-        self.thread = SimulatedWorker(self._groups, self._rng, peer_id=(self.number, self._storage_epoch))
+        self.worker = SimulatedWorker(self._groups, self._rng, peer_id=(self.number, self._storage_epoch))
         with self._scope:
-            await self._serve(self._assemble(self.thread))
+            self._node = self._build(self.worker)
+            self._node.load()
+            async with trio.open_nursery() as nursery:
+                await self._node.start(nursery)
+                self.core.source_links.enable()
+                await self._node.catch_up()
+                await self._node.open_streams(nursery)
 
-    def _assemble(self, thread: SimulatedWorker) -> Components:
+    def _build(self, worker: Any) -> JetStreamNode:
         settings = JetStreamOptions(max_memory_bytes=CAPACITY_BYTES, max_file_bytes=CAPACITY_BYTES)
         options = Options(jetstream=settings, cluster=ClusterOptions(name="C1", port=1))
         log = Logger(lambda level, text: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
         views = SimpleNamespace(is_subscribed=lambda account, subject: True)
         engine: Any = SimpleNamespace(publish=self._publish, views=views)
-        worker: Any = thread
-        core = NodeResources(
+        resources = NodeResources(
             log=log,
             engine=engine,
             worker=worker,
@@ -111,51 +116,20 @@ class Node:
             lock_fd=0,
         )
         accounts = {
-            core.numbers.number(name): Account(
+            resources.numbers.number(name): Account(
                 name,
-                core.numbers.number(name),
+                resources.numbers.number(name),
                 is_system=name == SYSTEM_ACCOUNT,
                 limits=AccountJetStream() if name == GLOBAL_ACCOUNT else None,
             )
             for name in (GLOBAL_ACCOUNT, SYSTEM_ACCOUNT)
         }
-        self.parts = Components(
-            core,
-            options,
-            settings,
-            identity=Identity(server_id=self.server_id, server_name=self.name, xkey=""),
-            accounts=accounts,
-            cluster="C1",
-            publish=lambda *message: self._send(self.number, *message),
-            advise=lambda account, advisory: None,
-            expected_nodes=lambda: self._count,
-            meta_lock=trio.Lock(),
-            standalone=False,
-        )
-        self.parts.api.listen(worker, accounts)
-        return self.parts
+        identity = Identity(server_id=self.server_id, server_name=self.name, xkey="")
+        self.core = build_core(resources, options, identity, accounts)
+        api = build_api(self.core)
+        api.server.listen(worker, accounts)
+        return JetStreamNode(self.core, api, RoleExit(self._scope, None, log), expected_nodes=lambda: self._count)
 
-    async def _serve(self, parts: Components) -> None:
-        assert self.thread is not None
-        parts.meta.load(discard=not self.thread.has_meta_group, clustered=True, warn=self._on_log)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(parts.store.run, parts)
-            for loop in (parts.api, parts.source_links, parts.backups, parts.rpc):
-                await nursery.start(loop.run)
-            parts.source_links.enable()
-            parts.subscribe_to_peers()
-            nursery.start_soon(parts.nodes.run)
-            while True:
-                with suppress(ApiError):
-                    await parts.catch_up()
-                    break
-            await nursery.start(parts.reconciler.run, self.thread.groups)
-            await trio.sleep_forever()
-
-    def deliver(self, tag: int, event: Delivery) -> None:
-        """Dispatch a message by its subscription tag."""
-        parts = self.parts
-        for first, receiver in ((RPC_TAG, parts.rpc), (ANNOUNCEMENT_TAG, parts.nodes), (RESPONSE_TAG, parts.requester)):
-            if tag >= first:
-                return receiver.on_message(event)
-        parts.api.on_message(event)
+    def deliver(self, event: Delivery) -> None:
+        """Pass a message from the simulated network to the node."""
+        self._node.on_message(event)

@@ -21,7 +21,7 @@ from unittest.mock import patch
 import trio
 import trio.testing
 
-from services.jetstream_node.api import server
+from services.jetstream_node.api import meta_leader, server
 from services.jetstream_node.cluster import leaders, membership
 from services.jetstream_node.storage import meta_store
 from services.shared.engine.events import Delivery
@@ -78,8 +78,7 @@ class InFlightMessage:
     at: float
     number: int
     to: int = field(compare=False)
-    thread: Any = field(compare=False)
-    tag: int = field(compare=False)
+    worker: Any = field(compare=False)
     event: Delivery = field(compare=False)
 
 
@@ -123,7 +122,7 @@ class Simulation:
         return (one, other) in self._links
 
     def _update_links(self) -> None:
-        running = [number for number, node in self.nodes.items() if node.thread is not None]
+        running = [number for number, node in self.nodes.items() if node.worker is not None]
         links = itertools.product(running, repeat=2)
         self._links = {link for link in links if frozenset(link) not in self._partitions}
 
@@ -134,15 +133,15 @@ class Simulation:
             return
         text = subject.decode()
         for number, node in self.nodes.items():
-            if node.thread is None or not self.reaches(sender, number):
+            if node.worker is None or not self.reaches(sender, number):
                 continue
-            for sub_account, pattern, _, tag in sorted(node.thread.subscriptions):
+            for sub_account, pattern, _, tag in sorted(node.worker.subscriptions):
                 if tag >= CONTROL_TAG_BASE and sub_account == account and overlap(pattern, text):
                     link = sender, number
                     at = max(trio.current_time() + self.rng.uniform(0.0005, 0.02), self._latest.get(link, 0.0))
                     self._latest[link] = at
                     event = Delivery(tag, account, 0, subject, reply, 0, body)
-                    message = InFlightMessage(at, next(self._numbers), number, node.thread, tag, event)
+                    message = InFlightMessage(at, next(self._numbers), number, node.worker, event)
                     heapq.heappush(self._in_flight, message)
                     break
 
@@ -153,24 +152,24 @@ class Simulation:
             self._update_links()
             while self._in_flight and self._in_flight[0].at <= now:
                 message = heapq.heappop(self._in_flight)
-                if self.nodes[message.to].thread is message.thread:
-                    self.nodes[message.to].deliver(message.tag, message.event)
+                if self.nodes[message.to].worker is message.worker:
+                    self.nodes[message.to].deliver(message.event)
             for number, group in sorted(self.groups.by_number.items()):
                 completed_change = self.groups.tick(group, now)
                 if number != META and group.leader and self.rng.random() < 0.1:
                     self.groups.commit(group, b"a message")
                 for node in self.nodes.values():
-                    if node.thread is not None:
-                        node.thread.poll(group, now, completed_change)
+                    if node.worker is not None:
+                        node.worker.poll(group, now, completed_change)
             self._check_invariants()
             await trio.sleep(STEP_S)
 
     def _check_invariants(self) -> None:
         """Check that equal applied indexes imply equal meta state, and that no group ID is reused for another stream."""
         for node in self.nodes.values():
-            if node.thread is None:
+            if node.worker is None:
                 continue
-            machine = node.parts.meta.machine
+            machine = node.core.meta.machine
             if self._seen.get(node.server_id) == machine.applied:
                 continue
             self._seen[node.server_id] = machine.applied
@@ -178,8 +177,8 @@ class Simulation:
             known = self._states.setdefault(machine.applied, state)
             if json.loads(known) != json.loads(state):
                 raise InvariantError(f"{node.name} has divergent meta state at index {machine.applied}")
-            for group, row in machine.by_group.items():
-                name = f"{row.config['name']} of {row.created}"
+            for group, assignment in machine.by_group.items():
+                name = f"{assignment.config.name} of {assignment.created}"
                 if self._streams.setdefault(group, name) != name:
                     raise InvariantError(f"group {group} was reassigned from {self._streams[group]} to {name}")
 
@@ -187,7 +186,7 @@ class Simulation:
 
     async def request(self, call: str, account: int = GLOBAL, **fields: Any) -> dict[str, Any] | None:
         """Send an API request through a random node. Return the response, or None on timeout."""
-        running = [number for number, node in self.nodes.items() if node.thread is not None]
+        running = [number for number, node in self.nodes.items() if node.worker is not None]
         if not running:
             await trio.sleep(0.5)
             return None
@@ -252,9 +251,9 @@ class Simulation:
             match self.rng.choice(
                 ("kill", "kill", "start", "start", "start", "cut", "isolate", "heal", "heal", "server")
             ):
-                case "kill" if node.thread is not None:
+                case "kill" if node.worker is not None:
                     self._kill(node)
-                case "start" if node.thread is None:
+                case "start" if node.worker is None:
                     self._start(node, nursery)
                 case "cut":
                     self.stats.partitions += 1
@@ -276,8 +275,8 @@ class Simulation:
         node.kill()
         self._update_links()
         for other in self.nodes.values():
-            if other.thread is not None:
-                other.parts.nodes.mark_offline(node.number)
+            if other.worker is not None:
+                other.core.nodes.mark_offline(node.number)
 
     def _start(self, node: Node, nursery: trio.Nursery) -> None:
         self.log(f"{node.name} starts")
@@ -301,10 +300,10 @@ class Simulation:
             self._partitions.clear()
             # A removed node only rejoins after a restart.
             for node in self.nodes.values():
-                if node.thread is not None and self.stats.removals:
+                if node.worker is not None and self.stats.removals:
                     self._kill(node)
             for node in self.nodes.values():
-                if node.thread is None:
+                if node.worker is None:
                     self._start(node, nursery)
             healed = trio.current_time()
             # Creating a stream proves that the meta group has recovered.
@@ -326,36 +325,38 @@ class Simulation:
 
     def convergence_error(self) -> str:
         """Describe why the cluster has not converged, or return an empty string if it has."""
-        machines = [node.parts.meta.machine for node in self.nodes.values() if node.thread is not None]
+        machines = [node.core.meta.machine for node in self.nodes.values() if node.worker is not None]
         if len(machines) < len(self.nodes):
             return "not all nodes are running"
         machine = machines[0]
         if len({state.applied for state in machines}) > 1 or len(machine.nodes) < len(self.nodes):
             return f"nodes have applied {[state.applied for state in machines]} entries, {len(machine.nodes)} are meta peers"
         for name, expected in self.expected.items():
-            row = machine.assignments.get(("$G", name))
-            if expected.certain and expected.exists != (row is not None):
+            assignment = machine.assignments.get(("$G", name))
+            if expected.certain and expected.exists != (assignment is not None):
                 return f"stream {name} should {'' if expected.exists else 'not '}exist"
-            if row is not None and expected.certain and expected.replicas not in (0, row.config["num_replicas"]):
-                return f"stream {name} has {row.config['num_replicas']} replicas, not {expected.replicas}"
+            if (
+                assignment is not None
+                and expected.certain
+                and expected.replicas not in (0, assignment.config.num_replicas)
+            ):
+                return f"stream {name} has {assignment.config.num_replicas} replicas, not {expected.replicas}"
         for number, group in self.groups.by_number.items():
-            row = machine.by_group.get(number)
+            assignment = machine.by_group.get(number)
             hosts = {node for node, _ in group.members}
             holders = set(group.replicas)
             if number == META:
                 continue
-            if row is None and holders:
+            if assignment is None and holders:
                 return f"group {number} is deleted but still has replicas on {holders}"
-            if row is None:
+            if assignment is None:
                 continue
-            if row.order or row.former or hosts != set(row.peers) or holders != hosts:
-                return (
-                    f"group {number} is assigned to {row.hosts}, with voters {hosts} and replicas on {holders}: {row}"
-                )
-            if len(row.peers) < row.config["num_replicas"] and not self.stats.removals:
-                return f"group {number} is on {row.peers} only"
+            if assignment.move_index or assignment.previous_hosts or hosts != set(assignment.peers) or holders != hosts:
+                return f"group {number} has voters {hosts} and replicas on {holders}: {assignment}"
+            if len(assignment.peers) < assignment.config.num_replicas and not self.stats.removals:
+                return f"group {number} is on {assignment.peers} only"
             serving = [
-                node.number for node in self.nodes.values() if node.thread is not None and node.thread.serves(number)
+                node.number for node in self.nodes.values() if node.worker is not None and node.worker.serves(number)
             ]
             if serving != [group.leader]:
                 return f"group {number} is served by {serving} but led by {group.leader}"
@@ -370,7 +371,7 @@ def _simulated_clock(rng: random.Random) -> Iterator[None]:
         time_ns=lambda: EPOCH_NS + int(trio.current_time() * 1e9), monotonic_ns=lambda: int(trio.current_time() * 1e9)
     )
     with ExitStack() as stack:
-        for module in (server, leaders, membership):
+        for module in (server, meta_leader, leaders, membership):
             stack.enter_context(patch.object(module, "time", clock))
         stack.enter_context(patch.object(meta_store, "CHECKPOINT_ENTRIES", rng.choice((3, 10, 256))))
         yield

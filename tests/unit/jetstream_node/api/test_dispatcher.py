@@ -14,16 +14,19 @@ import pytest
 import trio
 
 from services.jetstream_node.api.dispatcher import list_api_filters
-from services.jetstream_node.components import Components
+from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.resources import open_resources
+from services.jetstream_node.role_exit import RoleExit
+from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.streams.config import build_stream_config
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.validation import normalize_config
+from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.wiring import Api, Core, build_api, build_core
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
 from services.shared.config.options.node import Options
-from services.shared.engine.streams import META
 from services.shared.process.role_plan import Identity
 from services.shared.subjects.tokens import overlap
 from services.shared.telemetry.log import Logger
@@ -35,16 +38,16 @@ ALLOWED = AccountJetStream()
 class ApiHarness:
     """A dispatcher with one account and its own stream worker."""
 
-    def __init__(self, components: Components, account: Account) -> None:
-        self.components = components
+    def __init__(self, core: Core, layer: Api, account: Account) -> None:
+        self.core = core
+        self.dispatcher = layer.dispatcher
+        self.assigner = layer.assigner
         self.account = account
         self.advisories: list[Advisory] = []
 
     async def request(self, call: str, **params: Any) -> dict[str, Any]:
         body = json.dumps(params).encode() if params else b""
-        response = await self.components.dispatcher.dispatch(
-            self.account, call.split("."), headers=b"", body=body, now_ns=1
-        )
+        response = await self.dispatcher.dispatch(self.account, call.split("."), headers=b"", body=body, now_ns=1)
         assert response is not None
         decoded: dict[str, Any] = json.loads(response.body)
         return decoded
@@ -66,28 +69,18 @@ async def open_api(
     )
     account = Account("$SYS" if is_system else "$G", 0, is_system=is_system, limits=limits)
     advisories: list[Advisory] = []
-    components = Components(
-        resources,
-        options,
-        settings,
-        identity=Identity(server_id="N1", server_name="n1", xkey=""),
-        accounts={0: account},
-        cluster="",
-        publish=lambda *_: None,
-        advise=lambda _, advisory: advisories.append(advisory),
-        expected_nodes=lambda: 1,
-        meta_lock=trio.Lock(),
-        standalone=True,
-    )
-    components.meta.load(discard=False, clustered=False, warn=print)
-    api = ApiHarness(components, account)
+    with patch.object(Publisher, "advise", lambda self, account, advisory: advisories.append(advisory)):
+        core = build_core(resources, options, Identity(server_id="N1", server_name="n1", xkey=""), {0: account})
+        layer = build_api(core)
+    api = ApiHarness(core, layer, account)
     api.advisories = advisories
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(components.store.run, components)
-        nursery.start_soon(components.nodes.run)
-        await nursery.start(components.source_links.run)
-        assert await components.leaders.wait_for_leader(META, timeout_s=10)
-        await nursery.start(components.reconciler.run)
+        node = JetStreamNode(core, layer, RoleExit(trio.CancelScope(), None, log), expected_nodes=lambda: 1)
+        node.load()
+        await node.start(nursery)
+        with trio.fail_after(10):
+            await node.catch_up()
+            await node.open_streams(nursery)
         yield api
         nursery.cancel_scope.cancel()
     resources.worker.stop()
@@ -135,12 +128,10 @@ async def test_standalone_node_rejects_cluster_requests(tmp_path: Path) -> None:
 
 
 async def test_unfinished_restore_leaves_no_stream(tmp_path: Path) -> None:
-    config = normalize_config(build_stream_config({"name": "S"}), limits=JetStreamLimits())
+    config = normalize_config(from_json({"name": "S"}, StreamConfig), limits=JetStreamLimits())
     async with open_api(tmp_path, limits=ALLOWED) as api:
         # The next incarnation deletes the half-restored stream when it becomes meta leader.
-        await api.components.assigner.create(
-            api.account, config, created="t", restoring=api.components.store.incarnation
-        )
+        await api.assigner.create(api.account, config, created="t", restoring=api.core.store.incarnation)
         assert list(api.account.streams) == ["S"]
     async with open_api(tmp_path, limits=ALLOWED) as api:
         await eventually(lambda: not api.account.streams, what="the stream to be removed")
@@ -149,9 +140,7 @@ async def test_unfinished_restore_leaves_no_stream(tmp_path: Path) -> None:
 @pytest.mark.parametrize("call", ["FOO", "STREAM.CREATE", "STREAM.CREATE.a.b", "CONSUMER.CREATE", "META.X"])
 async def test_unknown_request_gets_no_response(call: str, tmp_path: Path) -> None:
     async with open_api(tmp_path, limits=ALLOWED) as api:
-        response = await api.components.dispatcher.dispatch(
-            api.account, call.split("."), headers=b"", body=b"", now_ns=1
-        )
+        response = await api.dispatcher.dispatch(api.account, call.split("."), headers=b"", body=b"", now_ns=1)
         assert response is None
 
 
@@ -167,14 +156,14 @@ async def test_consumer_request_survives_leadership_loss(tmp_path: Path, call: s
         await api.request("STREAM.CREATE.S", name="S", subjects=["s"])
         params = {"stream_name": "S", "config": {"name": "C", "durable_name": "C", "ack_policy": "explicit"}}
         await api.request("CONSUMER.CREATE.S.C", **params)
-        query = api.components.store.query
+        query = api.core.store.query
 
-        async def query_then_step_down(group: int, request: Any) -> dict[str, Any]:
+        async def query_then_step_down(group: int, request: Any) -> Any:
             result = await query(group, request)
-            api.components.lifecycle.stop_serving(group, deleted=False)
+            api.core.lifecycle.stop_serving(group, deleted=False)
             return result
 
-        with patch.object(api.components.store, "query", query_then_step_down):
+        with patch.object(api.core.store, "query", query_then_step_down):
             response = await api.request(call, **(params if "CREATE" in call else {}))
         assert [consumer["name"] for consumer in response.get("consumers", [response])] == ["C"], response
-        await api.components.lifecycle.serve(api.account, api.account.streams["S"])
+        await api.core.lifecycle.serve(api.account, api.account.streams["S"])

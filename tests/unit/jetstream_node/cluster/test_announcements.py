@@ -11,9 +11,9 @@ from services.jetstream_node.cluster.roster import OFFLINE_AFTER_NS, Roster
 from services.jetstream_node.meta.announcement import Announcement, decode_announcement, derive_node_id
 
 ONE = Announcement(
-    number=1,
-    life=7,
-    start=3,
+    node_id=1,
+    storage_epoch=7,
+    incarnation=3,
     name="n1",
     server_id="N1",
     cluster="C",
@@ -22,7 +22,7 @@ ONE = Announcement(
     memory_bytes=1,
     file_bytes=2,
 )
-OTHER = replace(ONE, number=2, name="n2", server_id="N2")
+OTHER = replace(ONE, node_id=2, name="n2", server_id="N2")
 
 
 def test_announcement_round_trip() -> None:

@@ -18,7 +18,11 @@ from services.jetstream_node.cluster.info import (
 )
 from services.jetstream_node.cluster.stepdown import choose_transferee
 from services.jetstream_node.meta.state_machine import MoveOrigin, StreamAssignment
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import Placement, StreamConfig
+from services.jetstream_node.storage.queries import RaftStatus
 from tests.unit.jetstream_node.cluster.test_announcements import ONE, OTHER
 
 CONTEXT = ClusterContext(cluster="C1", system_account="$SYS", name_of=lambda number: f"n{number}")
@@ -28,8 +32,11 @@ def make_follower(node: int, **overrides: Any) -> dict[str, Any]:
     return {"node": node, "lag": 0, "silent_ns": 5, "alive": True, "current": True, **overrides}
 
 
-def make_status(*others: dict[str, Any], leader: int = 1) -> dict[str, Any]:
-    return {"leader": leader, "term": 1, "commit": 9, "applied": 9, "voters": [1, 2, 3], "others": list(others)}
+def make_status(*others: dict[str, Any], leader: int = 1) -> RaftStatus:
+    return from_json(
+        {"leader": leader, "term": 1, "commit": 9, "applied": 9, "voters": [1, 2, 3], "others": list(others)},
+        RaftStatus,
+    )
 
 
 def test_leader_reports_follower_progress() -> None:
@@ -63,10 +70,10 @@ def test_meta_info_reports_size_and_quorum() -> None:
 
 
 def test_moving_stream_reports_target() -> None:
-    config = {"name": "S", "num_replicas": 1}
+    config = StreamConfig(name="S", num_replicas=1)
     assignment = StreamAssignment(account="A", group=1, config=config, created="t", peers=(2,))
     assert build_move_info(CONTEXT, assignment) == {}
-    move = build_move_info(CONTEXT, replace(assignment, origin=MoveOrigin(peers=(1,), config=config, begun="u")))[
+    move = build_move_info(CONTEXT, replace(assignment, origin=MoveOrigin(peers=(1,), config=config, started="u")))[
         "desired"
     ]
     assert move["created"] == "u"
@@ -75,30 +82,30 @@ def test_moving_stream_reports_target() -> None:
 
 
 def test_group_name_and_consumer_replicas() -> None:
-    stream = {"storage": "file", "num_replicas": 3, "retention": "limits"}
+    stream = StreamConfig(num_replicas=3)
     assert format_group_name("S", stream, 1, replicas=3).startswith("S-R3F-")
-    ephemeral = {"durable_name": "", "num_replicas": 0}
+    ephemeral = ConsumerConfig()
     assert count_consumer_replicas(ephemeral, stream) == 1
-    assert count_consumer_replicas(ephemeral, stream | {"retention": "workqueue"}) == 3
-    assert count_consumer_replicas({"durable_name": "D", "num_replicas": 0}, stream) == 3
+    assert count_consumer_replicas(ephemeral, replace(stream, retention="workqueue")) == 3
+    assert count_consumer_replicas(ConsumerConfig(durable_name="D"), stream) == 3
 
 
 def test_stepdown_honors_placement() -> None:
     nodes = [ONE, replace(OTHER, tags=("az:2",))]
-    assert choose_transferee({}, nodes, leader=1) == 0
-    assert choose_transferee({"tags": ["AZ:2"]}, nodes, leader=1) == 2
-    assert choose_transferee({"preferred": "n2"}, nodes, leader=1) == 2
+    assert choose_transferee(Placement(), nodes, leader=1) == 0
+    assert choose_transferee(Placement(tags=["AZ:2"]), nodes, leader=1) == 2
+    assert choose_transferee(Placement(preferred="n2"), nodes, leader=1) == 2
 
 
 @pytest.mark.parametrize(
     ("placement", "text"),
     [
-        ({"preferred": "zz"}, 'preferred server "zz" not known'),
-        ({"preferred": "n1"}, 'preferred server "n1" is already leader'),
-        ({"tags": ["gpu"]}, "no replacement peer connected"),
-        ({"cluster": "D"}, "no replacement peer connected"),
+        (Placement(preferred="zz"), 'preferred server "zz" not known'),
+        (Placement(preferred="n1"), 'preferred server "n1" is already leader'),
+        (Placement(tags=["gpu"]), "no replacement peer connected"),
+        (Placement(cluster="D"), "no replacement peer connected"),
     ],
 )
-def test_stepdown_rejects_ineligible_transferee(placement: dict[str, Any], text: str) -> None:
+def test_stepdown_rejects_ineligible_transferee(placement: Placement, text: str) -> None:
     with pytest.raises(ApiError, match=text):
         choose_transferee(placement, [ONE, OTHER], leader=1)

@@ -6,23 +6,25 @@ from typing import Any
 
 import pytest
 
-from services.jetstream_node.consumers.config import build_consumer_config, render_consumer_config
 from services.jetstream_node.consumers.sourcing import adapt_config
 from services.jetstream_node.consumers.validation import check_workqueue_overlap, normalize_config, validate_update
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.config import build_stream_config
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.config.options.jetstream import JetStreamLimits
 
 SECOND_NS = 1_000_000_000
 
 
-def make_config(*, stream: dict[str, Any] | None = None, **overrides: Any) -> dict[str, Any]:
-    parent = build_stream_config({"name": "S", "subjects": ["s.>"], **(stream or {})})
-    return normalize_config(build_consumer_config(overrides), stream=parent, limits=JetStreamLimits())
+def make_config(*, stream: dict[str, Any] | None = None, **overrides: Any) -> ConsumerConfig:
+    parent = from_json({"name": "S", "subjects": ["s.>"], **(stream or {})}, StreamConfig)
+    return normalize_config(from_json(overrides, ConsumerConfig), stream=parent, limits=JetStreamLimits())
 
 
 def test_defaults_are_applied() -> None:
-    assert render_consumer_config(make_config(durable_name="D", name="D", ack_policy="explicit")) == {
+    assert render_config(make_config(durable_name="D", name="D", ack_policy="explicit")) == {
         "durable_name": "D",
         "name": "D",
         "deliver_policy": "all",
@@ -38,19 +40,19 @@ def test_defaults_are_applied() -> None:
 
 
 def test_ephemeral_consumer_gets_inactive_threshold() -> None:
-    assert make_config(name="N")["inactive_threshold"] == 5 * SECOND_NS
-    assert make_config(name="N", inactive_threshold=9)["inactive_threshold"] == 9
+    assert make_config(name="N").inactive_threshold == 5 * SECOND_NS
+    assert make_config(name="N", inactive_threshold=9).inactive_threshold == 9
 
 
 def test_ack_wait_is_first_backoff_value() -> None:
     waits = [2 * SECOND_NS, 3 * SECOND_NS]
-    assert make_config(ack_policy="explicit", ack_wait=5, backoff=waits)["ack_wait"] == 2 * SECOND_NS
+    assert make_config(ack_policy="explicit", ack_wait=5, backoff=waits).ack_wait == 2 * SECOND_NS
 
 
 def test_stream_limits_are_defaults_and_maximums() -> None:
     stream = {"consumer_limits": {"max_ack_pending": 5, "inactive_threshold": 10 * SECOND_NS}}
     result = make_config(stream=stream, ack_policy="explicit", durable_name="D")
-    assert (result["max_ack_pending"], result["inactive_threshold"]) == (5, 10 * SECOND_NS)
+    assert (result.max_ack_pending, result.inactive_threshold) == (5, 10 * SECOND_NS)
     with pytest.raises(ApiError, match="max ack pending exceeds system limit of 5"):
         make_config(stream=stream, ack_policy="explicit", max_ack_pending=6)
     with pytest.raises(ApiError, match="inactive threshold exceeds system limit of 10s"):
@@ -58,13 +60,13 @@ def test_stream_limits_are_defaults_and_maximums() -> None:
 
 
 def test_sourcing_consumer_depends_on_retention() -> None:
-    requested = build_consumer_config(
-        {"name": "C", "direct": True, "sourcing": True, "deliver_subject": "d", "max_deliver": 1}
+    requested = from_json(
+        {"name": "C", "direct": True, "sourcing": True, "deliver_subject": "d", "max_deliver": 1}, ConsumerConfig
     )
-    assert adapt_config(requested, stream=build_stream_config({"retention": "limits"}), token="T")["name"] == "C-T"
-    queue = build_stream_config({"name": "S", "retention": "workqueue"})
+    assert adapt_config(requested, stream=from_json({"retention": "limits"}, StreamConfig), token="T").name == "C-T"
+    queue = from_json({"name": "S", "retention": "workqueue"}, StreamConfig)
     result = normalize_config(adapt_config(requested, stream=queue, token="T"), stream=queue, limits=JetStreamLimits())
-    assert render_consumer_config(result) == {
+    assert render_config(result) == {
         "durable_name": "C",
         "name": "C",
         "deliver_policy": "all",
@@ -91,7 +93,7 @@ def test_workqueue_filters_must_not_overlap() -> None:
 
 def test_deliver_subject_changes_only_when_unbound() -> None:
     old, new = make_config(deliver_subject="a"), make_config(deliver_subject="b")
-    assert validate_update(old, new, bound=False)["deliver_subject"] == "b"
+    assert validate_update(old, new, bound=False).deliver_subject == "b"
     with pytest.raises(ApiError) as raised:
         validate_update(old, new, bound=True)
     assert raised.value.err_code == 10013

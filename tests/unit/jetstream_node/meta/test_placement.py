@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from services.jetstream_node.meta.placement import Candidate, select_peers
+from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
 
 
 def node(node_id: int, *tags: str, **overrides: Any) -> Candidate:
@@ -15,11 +17,13 @@ def node(node_id: int, *tags: str, **overrides: Any) -> Candidate:
     return Candidate(node_id=node_id, name=f"n{node_id}", tags=tags, **defaults | overrides)
 
 
-def stream(replicas: int, **overrides: Any) -> dict[str, Any]:
-    return {"num_replicas": replicas, "placement": None, "max_bytes": -1, "storage": "file", **overrides}
+def stream(replicas: int, **overrides: Any) -> StreamConfig:
+    return from_json(
+        {"num_replicas": replicas, "placement": None, "max_bytes": -1, "storage": "file", **overrides}, StreamConfig
+    )
 
 
-def placement_error(config: dict[str, Any], *nodes: Candidate, **options: Any) -> str:
+def placement_error(config: StreamConfig, *nodes: Candidate, **options: Any) -> str:
     with pytest.raises(ApiError) as raised:
         select_peers(config, nodes, **options)
     assert raised.value.err_code == 10005

@@ -6,24 +6,25 @@ from typing import Any
 
 import pytest
 
+from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
 
 
-def create_entry(name: str, account: str = "A", **extra: Any) -> dict[str, Any]:
-    return {"create": {"account": account, "config": {"name": name}, "created": "t", **extra}}
+def create_entry(name: str, account: str = "A", **extra: Any) -> MetaEntry:
+    return decode_entry({"create": {"account": account, "config": {"name": name}, "created": "t", **extra}})
 
 
-def update_entry(name: str, **extra: Any) -> dict[str, Any]:
-    return {"update": {"account": "A", "config": {"name": name, "max_msgs": 5}, **extra}}
+def update_entry(name: str, **extra: Any) -> MetaEntry:
+    return decode_entry({"update": {"account": "A", "config": {"name": name, "max_msgs": 5}, **extra}})
 
 
-def delete_entry(name: str) -> dict[str, Any]:
-    return {"delete": {"account": "A", "name": name}}
+def delete_entry(name: str) -> MetaEntry:
+    return decode_entry({"delete": {"account": "A", "name": name}})
 
 
-def node_entry(number: int, start: int = 1) -> dict[str, Any]:
+def node_entry(number: int, start: int = 1) -> MetaEntry:
     params = {"number": number, "life": 1, "start": start, "name": f"n{number}", "tags": ["a"]}
-    return {"node": params | {"memory_bytes": 1, "file_bytes": 1}}
+    return decode_entry({"node": params | {"memory_bytes": 1, "file_bytes": 1}})
 
 
 def groups(machine: MetaStateMachine) -> dict[tuple[str, str], int]:
@@ -58,27 +59,27 @@ def test_update_keeps_group_and_peers() -> None:
     machine = MetaStateMachine()
     machine.apply(1, create_entry("S", peers=[7], birth=[[7, 1]]))
     assignment = after(machine.apply(2, update_entry("S")))
-    assert (assignment.group, assignment.created, assignment.config["max_msgs"], assignment.version) == (1, "t", 5, 2)
-    assert (assignment.peers, assignment.birth, assignment.order) == ((7,), ((7, 1),), 0)
+    assert (assignment.group, assignment.created, assignment.config.max_msgs, assignment.version) == (1, "t", 5, 2)
+    assert (assignment.peers, assignment.initial_voters, assignment.move_index) == ((7,), ((7, 1),), 0)
 
 
 def test_old_and_new_peers_host_moving_stream() -> None:
     machine = MetaStateMachine()
     machine.apply(1, create_entry("S", peers=[1, 2], birth=[[1, 1], [2, 1]]))
     assignment = after(machine.apply(2, update_entry("S", peers=[2, 3], begun="u")))
-    assert (assignment.peers, assignment.hosts, assignment.birth, assignment.order) == (
+    assert (assignment.peers, assignment.hosts, assignment.initial_voters, assignment.move_index) == (
         (2, 3),
         (2, 3, 1),
         ((1, 1), (2, 1)),
         2,
     )
     assignment = after(machine.apply(3, update_entry("S", peers=[1, 2])))
-    assert (assignment.peers, assignment.hosts, assignment.order) == ((1, 2), (1, 2, 3), 3)
-    assert assignment.origin is not None and (assignment.origin.peers, assignment.origin.begun) == ((1, 2), "u")
+    assert (assignment.peers, assignment.hosts, assignment.move_index) == ((1, 2), (1, 2, 3), 3)
+    assert assignment.origin is not None and (assignment.origin.peers, assignment.origin.started) == ((1, 2), "u")
     settled = {"account": "A", "name": "S"}
-    assert machine.apply(4, {"settled": settled | {"order": 2}}) is None
-    assignment = after(machine.apply(5, {"settled": settled | {"order": 3}}))
-    assert (assignment.hosts, assignment.order, assignment.origin) == ((1, 2), 0, None)
+    assert machine.apply(4, decode_entry({"settled": settled | {"order": 2}})) is None
+    assignment = after(machine.apply(5, decode_entry({"settled": settled | {"order": 3}})))
+    assert (assignment.hosts, assignment.move_index, assignment.origin) == ((1, 2), 0, None)
 
 
 def test_add_and_remove_nodes() -> None:
@@ -87,7 +88,7 @@ def test_add_and_remove_nodes() -> None:
     machine.apply(2, node_entry(2))
     machine.apply(3, node_entry(2, start=5))
     assert (sorted(machine.nodes), machine.membership_index) == ([1, 2], 2)
-    machine.apply(4, {"remove_node": {"number": 2}})
+    machine.apply(4, decode_entry({"remove_node": {"number": 2}}))
     assert (sorted(machine.nodes), machine.membership_index, machine.removed) == ([1], 4, {2: 5})
     machine.apply(5, node_entry(2, start=6))
     assert (sorted(machine.nodes), machine.membership_index, machine.removed) == ([1, 2], 5, {})
@@ -102,7 +103,7 @@ def test_snapshot_round_trip() -> None:
         update_entry("T", peers=[2, 3]),
         node_entry(1),
         node_entry(2),
-        {"remove_node": {"number": 2}},
+        decode_entry({"remove_node": {"number": 2}}),
     ]
     for index, entry in enumerate(entries, start=1):
         machine.apply(index, entry)
@@ -127,4 +128,4 @@ def test_legacy_streams_belong_to_legacy_node() -> None:
 
 def test_unknown_entry_is_rejected() -> None:
     with pytest.raises(ValueError, match="unknown meta entry"):
-        MetaStateMachine().apply(1, {"other": {}})
+        MetaStateMachine().apply(1, decode_entry({"other": {}}))

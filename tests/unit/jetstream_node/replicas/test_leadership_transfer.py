@@ -12,6 +12,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker
 from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamAssignment
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
 from services.shared.telemetry.log import Logger
 
@@ -44,15 +45,11 @@ async def test_stream_drains_until_transfer_ends(
         store,
         lifecycle=lifecycle,
         leaders=leaders,
-        on_move_complete=unused,
-        on_leadership_change=unused,
-        catch_up=trio.lowlevel.checkpoint,
-        leader_term=unused,
         log=Logger(lambda level, text: None),
     )
     with trio.move_on_after(2 * TRANSFER_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
-            await nursery.start(reconciler.run)
+            await nursery.start(reconciler.run, unused)
             reconciler.transfer_leadership(GROUP, OTHER)
     assert calls == ["transfer", "drain", "transfer", *expected]
 
@@ -67,7 +64,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
         return record_call
 
     assignment = StreamAssignment(
-        account="A", group=GROUP, config={"name": "S"}, created="t", peers=(ME, OTHER, 3), version=5
+        account="A", group=GROUP, config=StreamConfig(name="S"), created="t", peers=(ME, OTHER, 3), version=5
     )
     stream = SimpleNamespace(consumers={})
     machine: Any = SimpleNamespace(by_group={GROUP: assignment})
@@ -76,21 +73,17 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
         serve=make_recorder("serve"), stop_serving=lambda *_, **__: calls.append("stop_serving")
     )
     store: Any = SimpleNamespace(open=make_recorder("open"))
-    unused: Any = None
+    coordinator = SimpleNamespace(on_leadership_change=make_recorder("leadership_change"))
     reconciler = Reconciler(
         machine,
         registry,
         store,
         lifecycle=lifecycle,
         leaders=LeaderTracker(ME),
-        on_move_complete=unused,
-        on_leadership_change=make_recorder("leadership_change"),
-        catch_up=trio.lowlevel.checkpoint,
-        leader_term=unused,
         log=Logger(lambda level, text: None),
     )
     async with trio.open_nursery() as nursery:
-        await nursery.start(reconciler.run)
+        await nursery.start(reconciler.run, coordinator)
         reconciler.on_role_change(GROUP, "leader")
         await wait_all_tasks_blocked()
         reconciler.on_role_change(GROUP, "follower")

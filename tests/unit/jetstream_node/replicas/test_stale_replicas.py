@@ -8,29 +8,31 @@ from typing import Any
 import trio
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.meta.entries import MetaEntry, decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.storage.queries import RaftStatus
 from services.jetstream_node.streams.registry import Registry
 from services.shared.telemetry.log import Logger
 
 ME = 1
 
 
-def entry(name: str, peers: list[int]) -> dict[str, Any]:
-    return {"create": {"account": "A", "config": {"name": name}, "created": "t", "peers": peers}}
+def entry(name: str, peers: list[int]) -> MetaEntry:
+    return decode_entry({"create": {"account": "A", "config": {"name": name}, "created": "t", "peers": peers}})
 
 
 async def test_moved_and_deleted_streams_are_removed() -> None:
     machine, removed = MetaStateMachine(), []
     for index, create in enumerate((entry("GONE", [ME]), entry("MOVED", [2, 3]), entry("STAYS", [ME, 2])), start=1):
         machine.apply(index, create)
-    machine.apply(4, {"delete": {"account": "A", "name": "GONE"}})
+    machine.apply(4, decode_entry({"delete": {"account": "A", "name": "GONE"}}))
 
     async def remove(group: int) -> None:
         removed.append(group)
 
     async def raft_status(group):
-        return {"is_wanted": False}
+        return RaftStatus(is_wanted=False)
 
     unused: Any = None
     store: Any = SimpleNamespace(remove=remove, raft_status=raft_status)
@@ -40,14 +42,10 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         store,
         lifecycle=unused,
         leaders=LeaderTracker(ME),
-        on_move_complete=unused,
-        on_leadership_change=unused,
-        catch_up=trio.lowlevel.checkpoint,
-        leader_term=unused,
         log=Logger(lambda level, text: None),
     )
     async with trio.open_nursery() as nursery:
-        await nursery.start(reconciler.run, [1, 2, 3])
+        await nursery.start(reconciler.run, SimpleNamespace(catch_up=trio.lowlevel.checkpoint), [1, 2, 3])
         for group in (1, 2):
             await reconciler.wait_reconciled(group, timeout_s=5)
         nursery.cancel_scope.cancel()

@@ -6,8 +6,11 @@ from msgspec.structs import replace
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
+from services.jetstream_node.schema.stream_config import StreamConfig
 
-ASSIGNMENT = StreamAssignment(account="A", group=1, config={"name": "S"}, created="t", peers=(1, 2, 3), version=5)
+ASSIGNMENT = StreamAssignment(
+    account="A", group=1, config=StreamConfig(name="S"), created="t", peers=(1, 2, 3), version=5
+)
 
 
 def run_steps(assignment: StreamAssignment | None, replica: ReplicaState, *, is_leader: bool = False) -> list[Step]:
@@ -28,9 +31,9 @@ def run_steps(assignment: StreamAssignment | None, replica: ReplicaState, *, is_
                 replica.version = assignment.version
             case Step.MOVE:
                 assert assignment is not None
-                replica.requested_move = replica.completed_move = assignment.order
+                replica.requested_move = replica.completed_move = assignment.move_index
             case Step.SETTLE:
-                assignment = replace(assignment, order=0, former=()) if assignment is not None else None
+                assignment = replace(assignment, move_index=0, previous_hosts=()) if assignment is not None else None
             case Step.SERVE | Step.LEAVE:
                 replica.is_serving = step is Step.SERVE
     return steps
@@ -72,15 +75,15 @@ def test_deleted_stream_stops_before_removal() -> None:
 def test_move_is_started_and_completed_once() -> None:
     replica = ReplicaState()
     run_steps(ASSIGNMENT, replica, is_leader=True)
-    moving = replace(ASSIGNMENT, peers=(1, 4, 5), former=(1, 2, 3), order=9)
+    moving = replace(ASSIGNMENT, peers=(1, 4, 5), previous_hosts=(1, 2, 3), move_index=9)
     assert run_steps(moving, replica, is_leader=True) == [Step.MOVE, Step.SETTLE]
-    moved_away = replace(ASSIGNMENT, peers=(4, 5), former=(1, 2, 3), order=10)
+    moved_away = replace(ASSIGNMENT, peers=(4, 5), previous_hosts=(1, 2, 3), move_index=10)
     assert run_steps(moved_away, replica) == [Step.LEAVE]
-    assert run_steps(replace(moved_away, former=(), order=0), replica) == [Step.REMOVE]
+    assert run_steps(replace(moved_away, previous_hosts=(), move_index=0), replica) == [Step.REMOVE]
 
 
 def test_stream_is_not_served_during_restore() -> None:
-    assert run_steps(replace(ASSIGNMENT, filling=3), ReplicaState(), is_leader=True) == [Step.OPEN]
+    assert run_steps(replace(ASSIGNMENT, restorer=3), ReplicaState(), is_leader=True) == [Step.OPEN]
 
 
 def test_failed_open_is_not_retried() -> None:

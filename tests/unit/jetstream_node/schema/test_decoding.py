@@ -2,28 +2,33 @@
 
 from __future__ import annotations
 
+from typing import Annotated, Literal
+
 import pytest
+from msgspec import field
 
-from services.jetstream_node.schema.decoding import STRINGS, Choice, ListOf, Struct, decode, decode_optional, is_empty
+from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
 
-INNER = Struct("Inner", {"tags": STRINGS})
-SCHEMA = Struct(
-    "Request",
-    {
-        "name": "string",
-        "on": "bool",
-        "count": "int",
-        "i": "int32",
-        "size": "uint64",
-        "wait": "time.Duration",
-        "at": "time.Time",
-        "texts": "map[string]string",
-        "inner": INNER,
-        "many": ListOf("[]*server.Inner", INNER),
-        "mode": Choice(("old", "new"), ignore_case=True),
-    },
-)
+
+class Inner(Verbatim, frozen=True):
+    tags: list[str] = field(default_factory=list)
+
+
+class Request(Verbatim, frozen=True):
+    name: str = ""
+    on: bool = False
+    count: int = 0
+    i: Int32 = 0
+    size: Uint64 = 0
+    wait: Duration = 0
+    at: Time = ""
+    texts: dict[str, str] | None = None
+    inner: Inner | None = None
+    many: list[Inner] | None = None
+    mode: Annotated[Literal["old", "new"], Choice(ignore_case=True)] = "old"
 
 
 @pytest.mark.parametrize(
@@ -38,7 +43,7 @@ SCHEMA = Struct(
     ],
 )
 def test_known_fields_are_decoded(body: str, expected: dict[str, object]) -> None:
-    assert decode(body.encode(), SCHEMA, strict=True) == expected
+    assert to_json(decode(body.encode(), Request, strict=True)) == expected
 
 
 @pytest.mark.parametrize(
@@ -67,17 +72,17 @@ def test_known_fields_are_decoded(body: str, expected: dict[str, object]) -> Non
 )
 def test_errors_match_go_decoder(body: str, text: str) -> None:
     with pytest.raises(ApiError) as raised:
-        decode(body.encode(), SCHEMA, strict=True)
+        decode(body.encode(), Request, strict=True)
     assert (raised.value.err_code, raised.value.description) == (10025, f"invalid JSON: {text}")
 
 
 def test_unknown_fields_are_ignored_unless_strict() -> None:
-    assert decode(b'{"bogus":1,"name":"a"}', SCHEMA, strict=False) == {"name": "a"}
+    assert to_json(decode(b'{"bogus":1,"name":"a"}', Request, strict=False)) == {"name": "a"}
 
 
 def test_optional_body_may_be_non_json() -> None:
-    assert decode_optional(b"hello", SCHEMA, strict=True) == decode_optional(b"", SCHEMA, strict=True) == {}
-    assert decode_optional(b' {"name":"a"}', SCHEMA, strict=True) == {"name": "a"}
+    assert decode_optional(b"hello", Request, strict=True) == decode_optional(b"", Request, strict=True) == Request()
+    assert to_json(decode_optional(b' {"name":"a"}', Request, strict=True)) == {"name": "a"}
 
 
 def test_empty_object_counts_as_empty() -> None:

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 import pytest
 
 from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.sourcing.consumer_request import build_consumer_request, list_sources
-from services.jetstream_node.streams.config import build_stream_config
 from services.jetstream_node.streams.registry import Stream
+from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.streams.validation import normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
 
 
-def make_config(**overrides: Any) -> dict[str, Any]:
-    return normalize_config(build_stream_config({"name": "S", **overrides}), limits=JetStreamLimits())
+def make_config(**overrides: Any) -> StreamConfig:
+    return normalize_config(from_json({"name": "S", **overrides}, StreamConfig), limits=JetStreamLimits())
 
 
 def make_request(last_seq: int = 0, *, supports_sourcing: bool = False, **overrides: Any) -> tuple[str, dict[str, Any]]:
@@ -33,7 +36,7 @@ def make_request(last_seq: int = 0, *, supports_sourcing: bool = False, **overri
         token="T",
         supports_sourcing=supports_sourcing,
     )
-    return built.subject, built.body["config"]
+    return built.subject, json.loads(built.encode())["config"]
 
 
 def test_mirror_resumes_after_last_sequence() -> None:
@@ -87,6 +90,14 @@ def test_invalid_sources_are_rejected(overrides: dict[str, Any], err_code: int) 
 
 def test_mirror_can_be_promoted_but_not_changed() -> None:
     mirror = make_config(mirror={"name": "O"})
-    assert validate_update(mirror, make_config(subjects=["a"]))["mirror"] is None
+    assert validate_update(mirror, make_config(subjects=["a"])).mirror is None
     with pytest.raises(ApiError, match="mirror configuration can not be updated"):
         validate_update(mirror, make_config(mirror={"name": "P"}))
+
+
+def test_consumer_name_hashes_source_as_sent() -> None:
+    """Durable consumers created by earlier builds have this name, which depends on key order and empty values."""
+    source = {"filter_subject": "", "name": "O", "external": {"deliver": "", "api": "x"}}
+    expected = short_hash(json.dumps(["", "A", "S", source], separators=(",", ":")))
+    assert make_request(supports_sourcing=True, mirror=source)[1]["name"] == f"JS_MIRROR_{expected}"
+    assert make_config(mirror=source) == make_config(mirror=dict(sorted(source.items())))

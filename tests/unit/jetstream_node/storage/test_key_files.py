@@ -9,7 +9,7 @@ import pytest
 
 from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.key_files import FILES, read_keys
-from services.jetstream_node.storage.meta_store import FILE as LIST
+from services.jetstream_node.storage.meta_store import FILE as META_FILE
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.files.atomic_write import CorruptFileError, write_checksummed
 
@@ -54,7 +54,7 @@ def test_two_corrupt_copies_are_fatal(tmp_path: Path) -> None:
 
 def test_clustered_node_replaces_corrupt_keys(tmp_path: Path) -> None:
     first, warnings = load_keys(tmp_path), list[str]()
-    write_checksummed(str(tmp_path / LIST), first.encrypt("{}"))
+    write_checksummed(str(tmp_path / META_FILE), first.encrypt("{}"))
     for name in FILES:
         (tmp_path / name).write_bytes(b"damaged")
     assert load_keys(tmp_path, clustered=True, warnings=warnings).keys != first.keys
@@ -62,9 +62,9 @@ def test_clustered_node_replaces_corrupt_keys(tmp_path: Path) -> None:
 
 
 def test_missing_keys_are_not_regenerated(tmp_path: Path) -> None:
-    write_checksummed(str(tmp_path / LIST), load_keys(tmp_path).encrypt("{}"))
+    write_checksummed(str(tmp_path / META_FILE), load_keys(tmp_path).encrypt("{}"))
     for name in FILES:
         (tmp_path / name).unlink()
     with pytest.raises(DecryptionError, match="a key that is missing"):
         load_keys(tmp_path, clustered=True)
-    assert [path.name for path in tmp_path.iterdir()] == [LIST]
+    assert [path.name for path in tmp_path.iterdir()] == [META_FILE]

@@ -8,9 +8,10 @@ import pytest
 
 from services.jetstream_node.meta.announcement import derive_node_id
 from services.jetstream_node.meta.bootstrap import BootstrapVote
+from services.jetstream_node.meta.entries import decode_entry
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.storage.encryption import FileKeys
-from services.jetstream_node.storage.meta_store import FILE as LIST
+from services.jetstream_node.storage.meta_store import FILE as META_FILE
 from services.jetstream_node.storage.node_file import FILE, NodeFile
 from services.shared.files.atomic_write import CorruptFileError, write_checksummed
 
@@ -45,8 +46,8 @@ def test_corrupt_file_is_quarantined_and_disables_bootstrap(tmp_path: Path) -> N
 def test_node_id_is_recovered_from_meta_state(tmp_path: Path) -> None:
     machine = MetaStateMachine()
     params = {"number": 1, "life": 3, "start": 4, "name": "n1", "tags": [], "memory_bytes": 0, "file_bytes": 0}
-    machine.apply(1, {"node": params})
-    write_checksummed(str(tmp_path / LIST), machine.snapshot())
+    machine.apply(1, decode_entry({"node": params}))
+    write_checksummed(str(tmp_path / META_FILE), machine.snapshot())
     open_node_file(tmp_path)
     truncate(tmp_path / FILE)
     assert open_node_file(tmp_path).node_id == 1

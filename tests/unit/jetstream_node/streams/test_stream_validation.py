@@ -6,20 +6,22 @@ from typing import Any
 
 import pytest
 
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.config import build_stream_config, render_stream_config
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.validation import check_subject_overlap, normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
 
 HOUR_NS = 3_600_000_000_000
 
 
-def make_config(**overrides: Any) -> dict[str, Any]:
-    return normalize_config(build_stream_config({"name": "S", **overrides}), limits=JetStreamLimits())
+def make_config(**overrides: Any) -> StreamConfig:
+    return normalize_config(from_json({"name": "S", **overrides}, StreamConfig), limits=JetStreamLimits())
 
 
 def test_defaults_are_applied() -> None:
-    assert render_stream_config(make_config()) == {
+    assert render_config(make_config()) == {
         "name": "S",
         "subjects": ["S"],
         "retention": "limits",
@@ -47,25 +49,25 @@ def test_defaults_are_applied() -> None:
 
 
 def test_default_duplicate_window_is_capped() -> None:
-    assert make_config(max_age=10**9)["duplicate_window"] == 10**9
+    assert make_config(max_age=10**9).duplicate_window == 10**9
     tight = JetStreamLimits(duplicate_window_ns=5 * 10**9)
-    assert normalize_config(build_stream_config({"name": "S"}), limits=tight)["duplicate_window"] == 5 * 10**9
+    assert normalize_config(from_json({"name": "S"}, StreamConfig), limits=tight).duplicate_window == 5 * 10**9
 
 
 def test_delete_markers_enable_ttl_and_rollups() -> None:
     marked = make_config(subject_delete_marker_ttl=HOUR_NS)
-    assert (marked["allow_msg_ttl"], marked["allow_rollup_hdrs"]) == (True, True)
-    assert marked["metadata"] == {"_nats.req.level": "1"}
+    assert (marked.allow_msg_ttl, marked.allow_rollup_hdrs) == (True, True)
+    assert marked.metadata == {"_nats.req.level": "1"}
 
 
 def test_client_version_metadata_is_ignored() -> None:
     sent = {"_nats.ver": "x", "_nats.level": "9", "_nats.req.level": "7", "a": "b"}
-    assert make_config(metadata=sent)["metadata"] == {"_nats.req.level": "0", "a": "b"}
+    assert make_config(metadata=sent).metadata == {"_nats.req.level": "0", "a": "b"}
 
 
 @pytest.mark.parametrize("subject", ["$JS.EVENT.>", "$JS.EVENT.ADVISORY.>", "$SYS.ACCOUNT.A.CONNECT"])
 def test_event_subjects_are_allowed(subject: str) -> None:
-    assert make_config(subjects=[subject])["subjects"] == [subject]
+    assert make_config(subjects=[subject]).subjects == [subject]
 
 
 def test_overlapping_subjects_are_rejected() -> None:
@@ -77,7 +79,7 @@ def test_overlapping_subjects_are_rejected() -> None:
 def test_sealing_makes_stream_immutable() -> None:
     sealed = validate_update(make_config(max_age=HOUR_NS), make_config(sealed=True, max_age=HOUR_NS))
     names = ("max_age", "discard", "deny_delete", "deny_purge")
-    assert [sealed[name] for name in names] == [0, "new", True, True]
+    assert [getattr(sealed, name) for name in names] == [0, "new", True, True]
 
 
 def test_unsupported_feature_is_rejected() -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from services.jetstream_node.consumers.config import build_consumer_config
 from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import from_json
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.subjects import iter_consumer_subscriptions, iter_stream_subscriptions, short_hash
 
 ACCOUNT = Account("$G", 3, is_system=False, limits=None)
-CONFIG = {"name": "S", "subjects": ["a", "b.>"], "allow_direct": True}
+CONFIG = StreamConfig(name="S", subjects=["a", "b.>"], allow_direct=True)
 STREAM = Stream(StreamAssignment(account="A", group=2, config=CONFIG, created="t"))
 
 
@@ -26,7 +28,7 @@ def test_stream_subscriptions() -> None:
 
 
 def test_consumer_subscriptions() -> None:
-    consumer = Consumer("C", build_consumer_config({"ack_policy": "explicit", "flow_control": True}), "t")
+    consumer = Consumer("C", from_json({"ack_policy": "explicit", "flow_control": True}, ConsumerConfig), "t")
     assert [
         (subject, tag) for _, subject, _, tag in iter_consumer_subscriptions(ACCOUNT, STREAM, consumer, domain="hub")
     ] == [
@@ -36,7 +38,7 @@ def test_consumer_subscriptions() -> None:
         ("$JS.ACK.hub.szMpdrwD.S.C.>", 33),
         ("$JS.FC.S.C.>", 35),
     ]
-    no_ack = Consumer("N", build_consumer_config({}), "t")
+    no_ack = Consumer("N", from_json({}, ConsumerConfig), "t")
     assert [subject for _, subject, _, _ in iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="")] == [
         "$JS.API.CONSUMER.MSG.NEXT.S.N"
     ]

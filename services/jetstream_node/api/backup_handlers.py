@@ -1,0 +1,119 @@
+"""Handlers for `STREAM.SNAPSHOT` and `STREAM.RESTORE`."""
+
+from __future__ import annotations
+
+from typing import IO
+
+from services.jetstream_node.api import bodies
+from services.jetstream_node.api.assignments import StreamAssigner
+from services.jetstream_node.api.request import Request
+from services.jetstream_node.backup.consumers import build_restore_commands
+from services.jetstream_node.backup.transfer import BackupTransfers
+from services.jetstream_node.rpc import messages
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.schema.config import render_config
+from services.jetstream_node.schema.decoding import decode
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.storage import queries
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams import validation
+from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.subjects import is_too_long
+from services.shared.subjects.tokens import has_wildcard, is_valid_subject
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_json
+
+
+class BackupHandlers:
+    """Validates backup requests and starts their transfers."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        assigner: StreamAssigner,
+        rpc: PeerRpc,
+        backups: BackupTransfers,
+        capacity: Capacity,
+        settings: NodeSettings,
+    ) -> None:
+        self._store = store
+        self._assigner = assigner
+        self._rpc = rpc
+        self._backups = backups
+        self._capacity = capacity
+        self._settings = settings
+
+    async def snapshot(self, request: Request) -> JsonObject:
+        """Start a backup. Its chunks are sent after the response."""
+        stream = request.stream()
+        if not request.body:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.Snapshot, strict=self._settings.options.strict)
+        deliver = params.deliver_subject
+        if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
+            raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
+        chunk_bytes = min(max(params.chunk_size or 128 << 10, 1 << 10), 1 << 20)
+        window_bytes = min(max(params.window_size or 8 << 20, chunk_bytes), 32 << 20)
+        state = (await self._store.query(stream.group, queries.Info())).state
+        self._backups.send(
+            request.account,
+            stream,
+            state,
+            deliver=deliver,
+            chunk_bytes=chunk_bytes,
+            window_bytes=window_bytes,
+            consumers=not params.no_consumers,
+        )
+        return {"config": render_config(stream.config), "state": state}
+
+    async def restore(self, request: Request) -> JsonObject:
+        """Start a restore and return the subject to which the client uploads the backup."""
+        if not request.body:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.Restore, strict=self._settings.options.strict)
+        config = params.config.to_config()
+        if config.name != request.args[0]:
+            raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
+        account = request.account
+        if config.name in account.streams:
+            raise ApiError(ErrorCode.RESTORE_NAME_IN_USE)
+        config = validation.normalize_config(
+            config, limits=self._settings.options.limits, standalone=self._settings.standalone
+        )
+        validation.check_subject_overlap(config, account.overlap_candidates(config))
+        self._capacity.check_stream(account, config)
+
+        async def on_received(spool: IO[bytes]) -> bytes:
+            return await self._restore_stream(account, config, spool, state=params.state, now=request.now)
+
+        return {"deliver_subject": self._backups.receive(account, config.name, on_received)}
+
+    async def _restore_stream(
+        self, account: Account, config: StreamConfig, spool: IO[bytes], *, state: object, now: str
+    ) -> bytes:
+        """Create a stream from an uploaded backup and return the response to the final chunk."""
+        try:
+            stream = await self._assigner.create(account, config, created=now, restoring=self._backups.incarnation)
+            try:
+                await self._load_backup(stream, spool, state=state, now=now)
+                await self._assigner.finish_restore(account, stream)
+            except ApiError:
+                await self._assigner.delete(account, stream)
+                raise
+            response = await self._assigner.finish_create(account, stream, now=now, versions=False)
+        except ApiError as error:
+            response = {"error": error.to_json()}
+        return encode_json({"type": "io.nats.jetstream.api.v1.stream_create_response", **response})
+
+    async def _load_backup(self, stream: Stream, spool: IO[bytes], *, state: object, now: str) -> None:
+        """Send the messages and consumers of a backup to the stream's leader."""
+
+        async def store(entries: bytes) -> None:
+            await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
+
+        for command in build_restore_commands(await self._backups.load(store, spool, state), now=now):
+            await self._rpc.call_leader(stream.group, messages.RestoreConsumer(command))

@@ -1,0 +1,134 @@
+"""Bodies of API requests.
+
+Those that go to the stream worker unchanged are in `storage.commands` and `storage.queries`.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.fields import Time, Uint64
+from services.jetstream_node.schema.stream_config import Placement, StreamConfig
+
+
+class StreamConfigRequest(StreamConfig, frozen=True):
+    """`STREAM.CREATE` and `STREAM.UPDATE`."""
+
+    pedantic: bool = False
+
+    def to_config(self) -> StreamConfig:
+        """Return the configuration without the request's options."""
+        return StreamConfig(**{name: getattr(self, name) for name in StreamConfig.__struct_fields__})
+
+
+class StreamNames(Struct, frozen=True):
+    """`STREAM.NAMES`."""
+
+    go_type = "JSApiStreamNamesRequest"
+
+    offset: int = 0
+    subject: str = ""
+
+
+class StreamList(StreamNames, frozen=True):
+    """`STREAM.LIST`."""
+
+    go_type = "JSApiStreamListRequest"
+
+
+class Snapshot(Struct, frozen=True):
+    """`STREAM.SNAPSHOT`."""
+
+    go_type = "JSApiStreamSnapshotRequest"
+
+    deliver_subject: str = ""
+    no_consumers: bool = False
+    chunk_size: int = 0
+    window_size: int = 0
+    jsck: bool = False
+
+
+class Restore(Struct, frozen=True):
+    """`STREAM.RESTORE`. `state` is checked after the upload."""
+
+    go_type = "JSApiStreamRestoreRequest"
+
+    config: StreamConfigRequest = StreamConfigRequest()
+    state: object = None
+
+
+class CreateConsumer(Struct, frozen=True):
+    """`CONSUMER.CREATE` and `CONSUMER.DURABLE.CREATE`."""
+
+    go_type = "CreateConsumerRequest"
+
+    stream_name: str = ""
+    config: ConsumerConfig = ConsumerConfig()
+    action: str = ""
+    pedantic: bool = False
+
+
+class ConsumerList(Struct, frozen=True):
+    """`CONSUMER.NAMES` and `CONSUMER.LIST`."""
+
+    go_type = "JSApiConsumersRequest"
+
+    offset: int = 0
+
+
+class Pause(Struct, frozen=True):
+    """`CONSUMER.PAUSE`."""
+
+    go_type = "JSApiConsumerPauseRequest"
+
+    pause_until: Time = ""
+
+
+class Unpin(Struct, frozen=True):
+    """`CONSUMER.UNPIN`."""
+
+    go_type = "JSApiConsumerUnpinRequest"
+
+    group: str = ""
+
+
+class Reset(Struct, frozen=True):
+    """`CONSUMER.RESET`."""
+
+    go_type = "JSApiConsumerResetRequest"
+
+    seq: Uint64 = 0
+
+
+class StepDown(Struct, frozen=True):
+    """`LEADER.STEPDOWN` of a stream, a consumer or the meta group."""
+
+    go_type = "JSApiLeaderStepdownRequest"
+
+    placement: Placement = Placement()
+
+
+class RemovePeer(Struct, frozen=True):
+    """`STREAM.PEER.REMOVE` and `STREAM.PEER.EVACUATE`."""
+
+    go_type = "JSApiStreamRemovePeerRequest"
+
+    peer: str = ""
+
+
+class RemoveServer(Struct, frozen=True):
+    """`SERVER.REMOVE` and `SERVER.EVACUATE`."""
+
+    go_type = "JSApiMetaServerRemoveRequest"
+
+    peer: str = ""
+    peer_id: str = ""
+
+
+class MetaRescue(Struct, frozen=True):
+    """`META.RESCUE`."""
+
+    go_type = "JSApiMetaRescueRequest"
+
+    quorum_needed: int = 0

@@ -1,0 +1,108 @@
+"""Entries of the meta group's log. Tags and JSON keys are part of the stored format.
+
+An entry is a JSON object with its tag and the key `by`, which identifies the proposer.
+"""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+from msgspec import Struct, field
+
+from services.jetstream_node.schema.decoding import variant_from_json
+from services.jetstream_node.schema.fields import Inline
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.engine.streams import PeerId
+
+LEGACY_NODE_ID: Final = 1
+"""The ID of a node whose store predates node IDs."""
+
+
+class NodeRecord(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """A member of the meta group."""
+
+    node_id: int = field(name="number")
+    storage_epoch: int = field(name="life")
+    incarnation: int = field(name="start")
+    name: str
+    tags: tuple[str, ...]
+    memory_bytes: int
+    file_bytes: int
+
+
+class CreateStream(Struct, frozen=True, tag="create", forbid_unknown_fields=True):
+    """Create a `StreamAssignment` with the next group ID."""
+
+    account: str
+    config: StreamConfig
+    created: str
+    peers: tuple[int, ...] = (LEGACY_NODE_ID,)
+    initial_voters: tuple[PeerId, ...] = field(default=(), name="birth")
+    restorer: int = field(default=0, name="filling")
+
+
+class UpdateStream(Struct, frozen=True, tag="update", omit_defaults=True):
+    """Replace a stream's configuration. `peers` and the time `started` are set only for a move."""
+
+    account: str
+    config: StreamConfig
+    peers: tuple[int, ...] | None = None
+    started: str = field(default="", name="begun")
+
+
+class CompleteMove(Struct, frozen=True, tag="settled"):
+    """Release the previous hosts, unless a later move has begun."""
+
+    account: str
+    name: str
+    move_index: int = field(name="order")
+
+
+class CompleteRestore(Struct, frozen=True, tag="filled"):
+    """Let a restored stream serve clients."""
+
+    account: str
+    name: str
+
+
+class DeleteStream(Struct, frozen=True, tag="delete"):
+    """Delete a stream. Its group ID is never reused."""
+
+    account: str
+    name: str
+
+
+class PutNode(Struct, frozen=True, tag="node"):
+    """Add a node or update its record."""
+
+    node: Inline[NodeRecord]
+
+
+class RemoveNode(Struct, frozen=True, tag="remove_node"):
+    """Remove a node. It can rejoin after a restart."""
+
+    node_id: int = field(name="number")
+
+
+class Barrier(Struct, frozen=True, tag="nothing", omit_defaults=True):
+    """Once it is applied, so are all earlier entries.
+
+    After a recovery, `epoch` skips the group IDs that lost entries may have used. `store_format` finalizes an upgrade.
+    """
+
+    epoch: int = 0
+    store_format: int = 0
+
+
+MetaEntry: TypeAlias = (
+    CreateStream | UpdateStream | CompleteMove | CompleteRestore | DeleteStream | PutNode | RemoveNode | Barrier
+)
+
+
+def decode_entry(value: object) -> MetaEntry:
+    """Convert parsed JSON. Raise ValueError if this build does not know the entry."""
+    try:
+        entry: MetaEntry = variant_from_json(value, MetaEntry)
+    except ValueError as error:
+        raise ValueError(f"unknown meta entry: {value!r}: {error}") from None
+    return entry

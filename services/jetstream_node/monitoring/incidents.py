@@ -1,0 +1,113 @@
+"""Logs, advisories and counters for lost quorums, recoveries and quarantined files."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.monitoring.health import find_unhealthy
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.directory import list_quarantined
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams import advisories
+from services.jetstream_node.streams.registry import Registry
+from services.shared.engine.operations import Incident
+from services.shared.engine.streams import META
+from services.shared.telemetry.log import Logger
+
+CHECK_INTERVAL_S: Final = 1.0
+STALLED_CHECKS: Final = 5
+"""A group that is leaderless for this many consecutive checks has lost its quorum. An election takes less time."""
+
+
+class IncidentReporter:
+    """Reports incidents on this node's replicas to the operator."""
+
+    def __init__(
+        self,
+        store: StreamStore,
+        registry: Registry,
+        nodes: Membership,
+        info_builder: InfoBuilder,
+        advise: Callable[[int, advisories.Advisory], None],
+        log: Logger,
+    ) -> None:
+        self._store = store
+        self._registry = registry
+        self._nodes = nodes
+        self._info_builder = info_builder
+        self._advise = advise
+        self._log = log
+        self._leaderless: dict[int, int] = {}
+        self._recoveries = 0
+
+    def counters(self, store_directory: str) -> dict[str, int]:
+        """Return the nonzero incident counters for `/jsz` and metrics."""
+        counts = {
+            "recoveries": self._recoveries,
+            "quarantined": len(list_quarantined(store_directory)),
+            "groups_without_quorum": sum(checks >= STALLED_CHECKS for checks in self._leaderless.values()),
+        }
+        return {name: count for name, count in counts.items() if count}
+
+    async def run(self) -> None:
+        """Poll for groups that have lost their quorum and report each loss once."""
+        while True:
+            await trio.sleep(CHECK_INTERVAL_S)
+            leaderless = [
+                group for group, reason in (await find_unhealthy(self._store)).items() if reason == "no_leader"
+            ]
+            self._leaderless = {group: self._leaderless.get(group, 0) + 1 for group in leaderless}
+            for group in leaderless:
+                if self._leaderless[group] == STALLED_CHECKS:
+                    with suppress(ApiError):  # deleted concurrently
+                        await self._report_stall(group)
+
+    async def _report_stall(self, group: int) -> None:
+        self._log.warn(f"JetStream cluster {self._name(group)} has NO quorum, stalled")
+        if group not in self._registry.by_group:
+            return
+        account, stream = self._registry.by_group[group]
+        is_first = min(filter(self._nodes.is_online, stream.assignment.hosts), default=0) == self._nodes.local.node_id
+        cluster = (await self._info_builder.cluster_info(stream)).get("cluster", {})
+        if is_first and "replicas" in cluster and "leader" not in cluster:
+            self._advise(account.number, advisories.leader_changed(account.name, stream.name, cluster))
+
+    def report(self, group: int, incident: Incident) -> None:
+        """Log an incident, and publish an advisory if it is a recovery."""
+        name = self._name(group)
+        match incident.what:
+            case "quarantined":
+                subject = "the WAL" if group == META else name
+                self._log.error(f"JetStream quarantined files of {subject} in {incident.path}: {incident.reason}")
+            case "replicas_differ":
+                self._log.error(
+                    f"JetStream replicas of {name} differ at entry {incident.index}, and no majority agrees"
+                )
+            case "recovered":
+                self._recoveries += 1
+                source = f"the best remaining copy, at entry {incident.last}" if incident.last else "an empty copy"
+                self._log.error(f"JetStream {name} lost its quorum and resumes from {source}; later writes may be lost")
+                self._advise_recovery(group, incident.last)
+
+    def _advise_recovery(self, group: int, last: int) -> None:
+        server = self._nodes.local.name
+        if group in self._registry.by_group:
+            account, stream = self._registry.by_group[group]
+            self._advise(
+                account.number, advisories.stream_recovered(account.name, stream.name, server=server, last=last)
+            )
+        for account in self._registry.accounts.values() if group == META else ():
+            if account.is_system:
+                self._advise(account.number, advisories.meta_recovered(server=server, last=last))
+
+    def _name(self, group: int) -> str:
+        if group not in self._registry.by_group:
+            return "meta group" if group == META else f"group {group}"
+        account, stream = self._registry.by_group[group]
+        return f"stream '{account.name} > {stream.name}'"

@@ -1,0 +1,159 @@
+"""Startup, reload and shutdown of one JetStream node, independent of its process and its router."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from services.jetstream_node.api.maintenance import ANY_FOLLOWER
+from services.jetstream_node.api.meta_leader import MetaLeaderTasks
+from services.jetstream_node.meta.entries import DeleteStream
+from services.jetstream_node.replicas.notifications import NotificationHandler
+from services.jetstream_node.role_exit import RoleExit
+from services.jetstream_node.rpc.coordinator import RpcCoordinator
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, BACKUP_TAG, REQUEST_TAG, RESPONSE_TAG, RPC_TAG
+from services.jetstream_node.wiring import Api, Core
+from services.jetstream_node.worker_events import WorkerEvents
+from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.engine.events import Delivery
+from services.shared.engine.streams import META, PACKET
+from services.shared.wire.internal_subjects import HELLO
+
+TRANSFER_TIMEOUT_S: Final = 1.0
+"""Time allowed for leadership transfers on shutdown."""
+DRAIN_TIMEOUT_S: Final = 0.2
+"""Time allowed after those transfers for in-flight requests to finish or be handed off."""
+
+
+class JetStreamNode:
+    """Runs the replication and API layers. `expected_nodes` returns the minimum cluster size."""
+
+    def __init__(self, core: Core, api: Api, role_exit: RoleExit, *, expected_nodes: Callable[[], int]) -> None:
+        self._core = core
+        self._api = api
+        self._role_exit = role_exit
+        self._expected_nodes = expected_nodes
+        self._coordinator = RpcCoordinator(core.rpc, core.nodes, core.info_builder, core.publisher.advise)
+        self._leader_tasks = MetaLeaderTasks(
+            api.assigner, core.meta.machine, core.store, core.publisher, core.info_builder.context
+        )
+        self._handlers = {
+            REQUEST_TAG: api.server.on_message,
+            RESPONSE_TAG: core.requester.on_message,
+            BACKUP_TAG: api.backups.on_message,
+            ANNOUNCEMENT_TAG: core.nodes.on_message,
+            RPC_TAG: core.rpc_server.on_message,
+        }
+
+    def load(self) -> None:
+        """Load the meta checkpoint. Raise OSError, ValueError or CorruptFileError if it is unusable."""
+        resources, clustered = self._core.resources, not self._core.settings.standalone
+        self._apply_limits()
+        # A node that lost its WAL discards its checkpoint and recovers the meta state from peers.
+        discard = clustered and not resources.worker.has_meta_group
+        self._core.meta.load(discard=discard, clustered=clustered, warn=resources.log.error)
+
+    async def start(self, nursery: trio.Nursery) -> None:
+        """Start the node's tasks and begin to form or join the meta group."""
+        core = self._core
+        events = WorkerEvents(
+            core.meta, core.meta_group, core.leaders, core.reconciler, core.incidents, self._role_exit.halt
+        )
+        notifications = NotificationHandler(
+            core.registry, core.lifecycle, core.source_links, core.leaders, nursery, core.resources.log
+        )
+        nursery.start_soon(core.store.run, events, notifications.handle, name="streams")
+        for part in (self._api.server, core.source_links, self._api.backups, core.rpc_server):
+            await nursery.start(part.run)
+        if (system := core.publisher.system) is not None:
+            subjects = core.publisher.subjects
+            core.store.subscribe(
+                [
+                    (system, subjects.raft(core.leaders.local_id), "", PACKET),
+                    (system, HELLO, "", ANNOUNCEMENT_TAG),
+                    (system, subjects.rpc, "", RPC_TAG),
+                    (system, subjects.handoff, "", REQUEST_TAG),
+                ]
+            )
+        nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
+        nursery.start_soon(core.incidents.run, name="health")
+
+    async def catch_up(self) -> None:
+        """Wait for a meta leader and apply all entries that it has committed."""
+        while True:
+            with suppress(ApiError):
+                await self._coordinator.catch_up()
+                break
+        self._api.router.on_caught_up()
+        if self._core.settings.standalone:
+            await self._delete_memory_streams()
+
+    async def _delete_memory_streams(self) -> None:
+        """Delete memory streams, which do not survive a restart of a standalone node."""
+        for assignment in list(self._core.meta.machine.assignments.values()):
+            if assignment.config.storage == "memory":
+                await self._core.meta.commit(DeleteStream(assignment.account, assignment.config.name))
+
+    async def open_streams(self, nursery: trio.Nursery) -> None:
+        """Start the reconciler after `catch_up`, and wait for the streams that only this node hosts."""
+        await nursery.start(self._core.reconciler.run, self._coordinator, self._core.resources.worker.groups)
+        await self._core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
+
+    def on_message(self, event: Delivery) -> None:
+        """Dispatch a delivery by its subscription tag."""
+        self._handlers[event.tag](event)
+
+    def reload(self, options: JetStreamOptions) -> None:
+        """Apply reloaded options, and open the streams of accounts that the reload has added."""
+        self._core.settings.reload(options)
+        self._apply_limits()
+        self._core.registry.add_missing(self._core.meta.machine.assignments.values())
+        self._core.reconciler.retry_all()
+
+    def _apply_limits(self) -> None:
+        core = self._core
+        memory_bytes, file_bytes = core.settings.memory_bytes, core.settings.file_bytes
+        core.nodes.update_local(replace(core.nodes.local, memory_bytes=memory_bytes, file_bytes=file_bytes))
+        core.resources.worker.set_limits(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
+
+    async def transfer_leadership(self) -> None:
+        """Transfer leadership of every replicated group that this node leads, if another node is online."""
+        core = self._core
+        if len(core.nodes.online_nodes()) == 1:
+            return
+        replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]
+        led_groups = list(filter(core.leaders.is_leader, (*replicated, META)))
+        for group in led_groups:
+            core.reconciler.transfer_leadership(group, ANY_FOLLOWER)
+        await core.reconciler.wait_transferred(led_groups, timeout_s=TRANSFER_TIMEOUT_S)
+
+    async def shut_down(self) -> None:
+        """Hand off leadership and requests, inform the peers and checkpoint the meta state."""
+        await self.transfer_leadership()
+        await self._api.server.wait_idle(timeout_s=DRAIN_TIMEOUT_S)
+        if not self._core.settings.standalone:
+            self._core.nodes.announce_shutdown()
+        self._core.meta.checkpoint()
+
+    # `MetaGroupListener` implementation.
+
+    def expected_nodes(self) -> int:
+        return self._expected_nodes()
+
+    async def on_elected(self) -> None:
+        await self._leader_tasks.take_over()
+
+    async def on_admitted(self) -> None:
+        await self._leader_tasks.add_missing_replicas()
+
+    def on_conflict(self, is_suspended: bool) -> None:
+        self._core.reconciler.suspend(is_suspended)
+
+    def restart(self) -> None:
+        self._role_exit.restart()

@@ -1,0 +1,48 @@
+"""The reconciler's calls to other nodes, and its leadership advisories."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta import entries
+from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.rpc import messages
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.streams.advisories import Advisory, leader_changed
+from services.jetstream_node.streams.registry import Account, Consumer, Stream
+
+
+class RpcCoordinator:
+    """Implements `Coordinator` with RPCs."""
+
+    def __init__(
+        self, rpc: PeerRpc, nodes: Membership, info_builder: InfoBuilder, advise: Callable[[int, Advisory], None]
+    ) -> None:
+        self._rpc = rpc
+        self._nodes = nodes
+        self._info_builder = info_builder
+        self._advise = advise
+
+    async def catch_up(self) -> None:
+        await self._rpc.commit(entries.Barrier())
+
+    async def leader_term(self, group: int) -> int:
+        return (await self._rpc.call_leader(group, messages.GetTerm())).term
+
+    async def on_move_complete(self, assignment: StreamAssignment) -> None:
+        await self._rpc.commit(entries.CompleteMove(assignment.account, assignment.config.name, assignment.move_index))
+
+    async def on_leadership_change(
+        self, account: Account, stream: Stream, consumers: Collection[Consumer], is_leader: bool
+    ) -> None:
+        """Publish `LEADER_ELECTED` on gaining leadership, or `QUORUM_LOST` on losing it with too few peers online."""
+        online, peers = {announcement.node_id for announcement in self._nodes.online_nodes()}, stream.assignment.peers
+        if not is_leader and 2 * sum(peer in online for peer in peers) > len(peers):
+            return
+        for consumer in (None, *consumers):
+            cluster = (await self._info_builder.cluster_info(stream, consumer)).get("cluster", {})
+            if "replicas" in cluster and is_leader == ("leader" in cluster):
+                name = consumer.name if consumer else ""
+                self._advise(account.number, leader_changed(account.name, stream.name, cluster, consumer=name))

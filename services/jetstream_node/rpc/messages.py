@@ -1,0 +1,138 @@
+"""The wire format of RPCs between nodes.
+
+A request is one line of JSON, followed by binary data for `LoadMessages`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, TypeVar
+
+import msgspec
+from msgspec import Struct, field
+
+from services.jetstream_node.meta.entries import MetaEntry
+from services.jetstream_node.schema.decoding import variant_from_json
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import Call, Inline, JsonObject
+from services.jetstream_node.storage.commands import LoadResult, RestoreCommand
+from services.shared.engine.stream_events import RequestFailure
+from services.shared.wire.jetstream_errors import ErrorCode
+
+T = TypeVar("T")
+
+
+class Rpc(Call[T], frozen=True):
+    """A call to the leader of a Raft group."""
+
+    is_retryable: ClassVar[bool] = True
+    needs_serving: ClassVar[bool] = True
+    """False for the calls of a restore, which precede serving clients."""
+
+
+class Usage(Struct, frozen=True):
+    """The stored bytes and the consumer count of one replica."""
+
+    bytes: int
+    consumers: int
+
+
+class Term(Struct, frozen=True):
+    """The result of `GetTerm`."""
+
+    term: int
+
+
+class ConsumerConfigs(Struct, frozen=True):
+    """Configurations by consumer name. Earlier builds require the fields with default values too."""
+
+    configs: dict[str, JsonObject]
+
+
+class Committed(Struct, frozen=True):
+    """A meta log index at or after the committed entry."""
+
+    index: int
+
+
+class GetInfo(Rpc[JsonObject], frozen=True, tag="describe"):
+    """Get stream info in API format."""
+
+    now: str
+    versions: bool
+
+
+class GetUsage(Rpc[Usage], frozen=True, tag="usage"):
+    """Get the stream's share of the account's usage."""
+
+
+class GetTerm(Rpc[Term], frozen=True, tag="term"):
+    """Get the leader's Raft term."""
+
+
+class GetConsumers(Rpc[ConsumerConfigs], frozen=True, tag="consumers"):
+    """Get the configurations of the stream's consumers."""
+
+
+class RestoreConsumer(Rpc[object], frozen=True, tag="order"):
+    """Execute one step of restoring a consumer."""
+
+    is_retryable = False
+    needs_serving = False
+
+    command: Inline[RestoreCommand]
+
+
+class LoadMessages(Rpc[LoadResult], frozen=True, tag="restore"):
+    """Store the backup messages that follow the JSON."""
+
+    is_retryable = False
+    needs_serving = False
+
+
+class Commit(Rpc[Committed], frozen=True, tag="commit"):
+    """Commit a meta entry."""
+
+    is_retryable = False
+
+    entry: Inline[MetaEntry]
+
+
+class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The envelope of a request. `meta_index` is the sender's applied index.
+
+    It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
+    serving `removed_group`.
+    """
+
+    group: int | None = None
+    groups: list[int] | None = None
+    removed_group: int | None = field(default=None, name="left")
+    hosts: list[int] = []
+    meta_index: int = field(name="at")
+    call: object = field(default=None, name="do")
+    sender: int = field(name="from")
+    meta_id: int
+
+
+class RpcResponse(Struct, frozen=True, omit_defaults=True):
+    """The envelope of a response. For several groups, `result` is keyed by group."""
+
+    sender: int = field(default=0, name="by")
+    result: JsonObject | None = field(default=None, name="done")
+    error: RequestFailure | None = field(default=None, name="refused")
+
+
+def decode_call(call: object) -> Rpc[Any]:
+    """Decode the call in a request. Raise ApiError if this build does not know it."""
+    try:
+        decoded: Rpc[Any] = variant_from_json(
+            call, GetInfo | GetUsage | GetTerm | GetConsumers | RestoreConsumer | LoadMessages | Commit
+        )
+    except ValueError:
+        raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC: {call!r}") from None
+    return decoded
+
+
+def decode_response(data: bytes) -> RpcResponse:
+    """Decode a response. Raise ValueError if it is malformed."""
+    return msgspec.json.decode(data, type=RpcResponse)

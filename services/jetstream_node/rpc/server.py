@@ -1,0 +1,120 @@
+"""Serves RPCs from peers, and executes local calls for the groups that this node leads."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import msgspec
+import trio
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.rpc.handlers import RpcHandlers
+from services.jetstream_node.rpc.messages import Rpc, RpcRequest, RpcResponse, decode_call
+from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.storage.node_file import NodeFile
+from services.jetstream_node.transport.publisher import Publisher
+from services.shared.engine.events import Delivery
+from services.shared.engine.stream_events import RequestFailure
+from services.shared.engine.streams import META
+from services.shared.wire.json_text import encode_json
+
+T = TypeVar("T")
+
+TIMEOUT_S: Final = 4.0
+"""Time to wait for a leader. Clients time out after 5 s."""
+IN_FLIGHT_MAX: Final = 10_000
+
+
+class RpcServer:
+    """Decides whether this node should execute a call, and when it is ready to."""
+
+    def __init__(
+        self,
+        handlers: RpcHandlers,
+        leaders: LeaderTracker,
+        meta: MetaStore,
+        reconciler: Reconciler,
+        publisher: Publisher,
+        file: NodeFile,
+    ) -> None:
+        self._handlers = handlers
+        self._leaders = leaders
+        self._meta = meta
+        self._reconciler = reconciler
+        self._publisher = publisher
+        self._file = file
+        self._in_flight = 0
+
+    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Run RPC handlers until cancelled."""
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            task_status.started()
+            await trio.sleep_forever()
+
+    def on_message(self, event: Delivery) -> None:
+        """Handle the RPC request in a delivery."""
+        if event.reply and self._in_flight < IN_FLIGHT_MAX:
+            self._in_flight += 1
+            self._nursery.start_soon(self._handle, event.account, event.reply, event.payload)
+
+    async def _handle(self, account: int, reply: bytes, body: bytes) -> None:
+        try:
+            text, _, data = body.partition(b"\n")
+            request = msgspec.json.decode(text, type=RpcRequest)
+            if request.sender == self._leaders.local_id or request.meta_id != self._file.meta_id:
+                return
+            await self._meta.wait_applied(request.meta_index, timeout_s=TIMEOUT_S)
+            response = await self._dispatch(request, data)
+        except (ValueError, KeyError, TypeError):
+            return  # malformed request
+        except ApiError as error:
+            response = RpcResponse(
+                self._leaders.local_id, error=RequestFailure(error.code, error.err_code, error.description)
+            )
+        finally:
+            self._in_flight -= 1
+        if response is not None:
+            self._publisher.publish(account, reply, encode_json(to_json(response)))
+
+    async def _dispatch(self, request: RpcRequest, data: bytes) -> RpcResponse | None:
+        local_id = self._leaders.local_id
+        if request.removed_group is not None and local_id in request.hosts:
+            await self.wait_removed(request.removed_group)
+            return RpcResponse(local_id)
+        if request.groups is not None:
+            results = await self.execute_on_led_groups(request.groups, decode_call(request.call))
+            return RpcResponse(local_id, {str(group): to_json(result) for group, result in results.items()})
+        if request.group is not None and await self.leads(request.group):
+            return RpcResponse(local_id, to_json(await self.execute(request.group, decode_call(request.call), data)))
+        return None
+
+    async def leads(self, group: int) -> bool:
+        """Return whether this node leads the group. If it is a member, wait for an election to finish."""
+        assignment, local_id = self._meta.machine.by_group.get(group), self._leaders.local_id
+        is_member = group == META or (assignment is not None and local_id in assignment.hosts)
+        return is_member and await self._leaders.wait_for_leader(group, timeout_s=TIMEOUT_S) == local_id
+
+    async def wait_removed(self, group: int) -> None:
+        """Wait until this node has stopped accepting messages for a deleted stream."""
+        await self._reconciler.wait_reconciled(group, timeout_s=TIMEOUT_S)
+
+    async def execute(self, group: int, call: Rpc[T], data: bytes) -> T:
+        """Execute a call for a group that this node leads. Raise ApiError on failure."""
+        if group != META and call.needs_serving:
+            await self._reconciler.wait_serving(group, timeout_s=TIMEOUT_S)
+        result: T = await self._handlers.execute(group, call, data)
+        return result
+
+    async def execute_on_led_groups(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
+        """Execute a call for each of `groups` that this node leads."""
+        results = {}
+        for group in filter(self._leaders.is_leader, groups):
+            with suppress(ApiError):  # deleted concurrently
+                results[group] = await self._handlers.execute(group, call)
+        return results

@@ -1,0 +1,85 @@
+"""Annotations that define the JSON form of a struct, for `decoding` and `encoding`.
+
+msgspec's own codec cannot produce Go's error messages, exempt one field from `omit_defaults` or keep the order of keys.
+A struct with a `tag` has the form `{tag: fields}`, like an enum variant in the engine.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Annotated, Any, Generic, NamedTuple, TypeAlias, TypeVar, get_args
+
+import msgspec
+from msgspec import Struct
+
+T = TypeVar("T")
+
+
+class GoType(Struct, frozen=True):
+    """The Go type that error messages name. For an integer, it also sets the range."""
+
+    name: str
+
+
+class Choice(Struct, frozen=True, eq=False):
+    """Decoding rules of a `Literal`. `error` overrides the message for an unknown value."""
+
+    error: str = ""
+    ignore_case: bool = False
+    aliases: dict[str, str] = {}
+
+
+Always: TypeAlias = Annotated[T, "always"]
+"""A field that is encoded despite `omit_defaults`."""
+Inline: TypeAlias = Annotated[T, "inline"]
+"""The only field of a tagged struct, encoded directly under the tag."""
+Int32: TypeAlias = Annotated[int, GoType("int32")]
+Int64: TypeAlias = Annotated[int, GoType("int64")]
+Uint64: TypeAlias = Annotated[int, GoType("uint64")]
+Duration: TypeAlias = Annotated[int, GoType("time.Duration")]
+"""Nanoseconds."""
+Time: TypeAlias = Annotated[str, GoType("time.Time")]
+"""An RFC 3339 timestamp, or an empty string if unset."""
+JsonObject: TypeAlias = dict[str, Any]
+"""JSON that is passed through, or assembled for a response."""
+
+
+class Verbatim(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A struct that is encoded with the keys it was decoded from, in their order. Equality ignores the order."""
+
+    given_keys: dict[str, None] = {}
+
+
+class Field(NamedTuple):
+    """A struct field and its JSON `key`. It is left out of the encoding if it equals `omitted`."""
+
+    name: str
+    key: str
+    annotation: Any
+    omitted: object
+    is_inline: bool
+
+
+@cache
+def list_fields(kind: Any) -> tuple[Field, ...]:
+    """Return the JSON fields of a struct type in declaration order."""
+    fields = []
+    for info in msgspec.structs.fields(kind):
+        if info.name in Verbatim.__struct_fields__:
+            continue
+        markers = getattr(info.type, "__metadata__", ())
+        omitted: object = msgspec.NODEFAULT
+        if kind.__struct_config__.omit_defaults and "always" not in markers:
+            omitted = info.default if info.default_factory is msgspec.NODEFAULT else info.default_factory()
+        fields.append(Field(info.name, info.encode_name, info.type, omitted, "inline" in markers))
+    return tuple(fields)
+
+
+class Call(Struct, Generic[T], frozen=True, omit_defaults=True):
+    """A command, query or RPC whose result has type `T`."""
+
+    @classmethod
+    def result_type(cls) -> type[T]:
+        """Return the type argument of the base class."""
+        result: type[T] = get_args(vars(cls)["__orig_bases__"][0])[0]
+        return result

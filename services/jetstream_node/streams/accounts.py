@@ -1,0 +1,28 @@
+"""The configured accounts and their JetStream limits."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from services.jetstream_node.streams.registry import Account
+from services.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
+from services.shared.config.options.node import Options
+from services.shared.engine.streams import StreamWorker
+
+
+def update_accounts(accounts: dict[int, Account], options: Options, numbers: AccountNumbers) -> None:
+    """Add new accounts and update the limits of the others. An account that is no longer configured is kept."""
+    system = system_account(options)
+    for name, limits in jetstream_limits_by_account(options).items():
+        account_id = numbers.number(name)
+        if account_id in accounts:
+            accounts[account_id].limits = limits
+        else:
+            accounts[account_id] = Account(name, account_id, is_system=name == system, limits=limits)
+
+
+def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> None:
+    """Pass the storage limits to the stream worker, which enforces them on each publish."""
+    for account in accounts:
+        if (limits := account.limits) is not None:
+            worker.set_limits(account.number, memory_bytes=limits.max_memory_bytes, file_bytes=limits.max_file_bytes)

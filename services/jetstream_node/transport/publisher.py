@@ -1,0 +1,44 @@
+"""Publishes the role's responses, advisories and messages to peers."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from services.jetstream_node.streams.advisories import Advisory
+from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.wire.internal_subjects import ClusterSubjects
+from services.shared.wire.times import rfc3339
+
+
+class Publisher:
+    """Publishes through the engine. The `system` account, if there is one, carries the cluster's `subjects`."""
+
+    def __init__(self, engine: ForwardingEngine, subjects: ClusterSubjects, *, system: int | None, domain: str) -> None:
+        self._engine = engine
+        self._domain = domain
+        self.subjects: Final = subjects
+        self.system: Final = system
+
+    def publish(
+        self, account: int, subject: bytes, body: bytes = b"", *, headers: bytes = b"", reply: bytes = b""
+    ) -> None:
+        """Publish a message in an account."""
+        self._engine.publish([(account, subject, reply, len(headers), headers + body)])
+
+    def broadcast(self, subject: str, body: bytes) -> None:
+        """Publish in the system account. Without one there are no peers to inform."""
+        if self.system is not None:
+            self.publish(self.system, subject.encode(), body)
+
+    def advise(self, account: int, advisory: Advisory) -> None:
+        """Publish an advisory in an account, and in the system account if it asks for a copy there."""
+        for target in (account, self.system) if advisory.account and self.system is not None else (account,):
+            body = advisory.encode(
+                advisory_id=generate_token(NUID_CHARS),
+                timestamp=rfc3339(time.time_ns()),
+                domain=self._domain,
+                in_system=target != account,
+            )
+            self.publish(target, advisory.subject.encode(), body)

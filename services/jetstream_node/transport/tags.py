@@ -1,0 +1,16 @@
+"""Subscription tags of the control plane. Deliveries with lower tags belong to the monitoring endpoints."""
+
+from __future__ import annotations
+
+from typing import Final
+
+REQUEST_TAG: Final = 1 << 32
+"""API requests and handoff notices."""
+RESPONSE_TAG: Final = 2 << 32
+"""Responses to this node's requests."""
+BACKUP_TAG: Final = 3 << 32
+"""Backup chunks and their acks."""
+ANNOUNCEMENT_TAG: Final = 4 << 32
+"""Peer announcements."""
+RPC_TAG: Final = 5 << 32
+"""RPC requests from peers."""

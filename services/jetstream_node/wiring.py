@@ -1,0 +1,216 @@
+"""Constructs the parts of the JetStream role in three layers: replication, the API and monitoring.
+
+The structs here are only for `node` and `service`. Every other part receives the few collaborators that it uses.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from services.jetstream_node.api.assignments import StreamAssigner
+from services.jetstream_node.api.backup_handlers import BackupHandlers
+from services.jetstream_node.api.cluster_handlers import ClusterHandlers
+from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
+from services.jetstream_node.api.dispatcher import ApiDispatcher, map_handlers
+from services.jetstream_node.api.import_handler import ImportHandler
+from services.jetstream_node.api.maintenance import Maintenance
+from services.jetstream_node.api.rescue_handler import RescueHandler
+from services.jetstream_node.api.routing import RequestRouter
+from services.jetstream_node.api.server import ApiServer
+from services.jetstream_node.api.stream_handlers import StreamHandlers
+from services.jetstream_node.backup.transfer import BackupTransfers
+from services.jetstream_node.cluster.info import ClusterContext
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.cluster.meta_group import MetaGroup
+from services.jetstream_node.cluster.peer_selector import PeerSelector
+from services.jetstream_node.cluster.roster import Roster
+from services.jetstream_node.meta.announcement import Announcement
+from services.jetstream_node.meta.state_machine import AssignmentChange
+from services.jetstream_node.monitoring.collector import StatsCollector
+from services.jetstream_node.monitoring.groupz import GroupReporter
+from services.jetstream_node.monitoring.health import HealthMonitor
+from services.jetstream_node.monitoring.incidents import IncidentReporter
+from services.jetstream_node.monitoring.pages import MonitoringPages
+from services.jetstream_node.monitoring.system_endpoints import SystemEndpoints
+from services.jetstream_node.replicas.lifecycle import StreamLifecycle
+from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.replicas.stream_info import InfoBuilder
+from services.jetstream_node.resources import NodeResources, cluster_subjects
+from services.jetstream_node.rpc.handlers import RpcHandlers
+from services.jetstream_node.rpc.peer_rpc import PeerRpc
+from services.jetstream_node.rpc.server import RpcServer
+from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.storage.worker_client import WorkerClient
+from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.registry import Account, Registry
+from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.transport.interest import InterestWatches
+from services.jetstream_node.transport.publisher import Publisher
+from services.jetstream_node.transport.requester import Requester
+from services.jetstream_node.transport.router_link import RouterLink
+from services.shared.config.options.node import Options
+from services.shared.process.role_plan import Identity
+from services.shared.system.server_info import ServerInfo
+from services.shared.telemetry.release import STORE_FORMAT_MAX
+
+
+class Core(Struct, frozen=True, kw_only=True):
+    """The parts that keep this node's replicas in line with the cluster."""
+
+    resources: NodeResources
+    settings: NodeSettings
+    publisher: Publisher
+    registry: Registry
+    store: WorkerClient
+    meta: MetaStore
+    leaders: LeaderTracker
+    nodes: Membership
+    meta_group: MetaGroup
+    requester: Requester
+    interest: InterestWatches
+    source_links: SourceLinks
+    lifecycle: StreamLifecycle
+    reconciler: Reconciler
+    info_builder: InfoBuilder
+    rpc_server: RpcServer
+    rpc: PeerRpc
+    incidents: IncidentReporter
+
+
+class Api(Struct, frozen=True, kw_only=True):
+    """The parts that serve `$JS.API`."""
+
+    server: ApiServer
+    router: RequestRouter
+    dispatcher: ApiDispatcher
+    assigner: StreamAssigner
+    backups: BackupTransfers
+
+
+def build_core(resources: NodeResources, options: Options, identity: Identity, accounts: dict[int, Account]) -> Core:
+    """Construct the replication layer. No task is started."""
+    worker, file, log = resources.worker, resources.node_file, resources.log
+    settings = NodeSettings(
+        options,
+        name=identity.server_name or identity.server_id,
+        directory=resources.directory,
+        memory_bytes=resources.memory_bytes,
+        file_bytes=resources.file_bytes,
+    )
+    domain, system = settings.domain, next((account for account in accounts.values() if account.is_system), None)
+    publisher = Publisher(
+        resources.engine, cluster_subjects(options), system=system.number if system else None, domain=domain
+    )
+    registry, leaders = Registry(accounts), LeaderTracker(file.node_id)
+    store = WorkerClient(
+        worker, account_id_of=resources.numbers.number, domain=domain, payload_bytes_max=settings.max_payload, log=log
+    )
+
+    def on_change(change: AssignmentChange) -> None:
+        registry.apply(change)
+        reconciler.on_assignment_change(change)
+        meta_group.announce_first_stream()
+
+    def is_idle() -> bool:
+        return reconciler.is_idle()
+
+    meta = MetaStore(store, resources.directory, keys=resources.keys, on_change=on_change, can_checkpoint=is_idle)
+    requester, interest = Requester(store, publish=resources.engine.publish), InterestWatches(store)
+    source_links = SourceLinks(store, requester, domain=domain)
+    lifecycle = StreamLifecycle(store, domain=domain, source_links=source_links, advise=publisher.advise)
+    reconciler = Reconciler(meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, log=log)
+    local = Announcement(
+        node_id=worker.peer_id[0],
+        storage_epoch=worker.peer_id[1],
+        incarnation=store.incarnation,
+        name=settings.name,
+        server_id=identity.server_id,
+        cluster=settings.cluster,
+        domain=domain,
+        tags=options.server_tags,
+        memory_bytes=settings.memory_bytes,
+        file_bytes=settings.file_bytes,
+        store_format_max=STORE_FORMAT_MAX,
+    )
+    nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
+    meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
+    context = ClusterContext(
+        cluster=settings.cluster, system_account=system.name if system else "", name_of=nodes.name_of
+    )
+    info_builder = InfoBuilder(
+        store,
+        source_links,
+        leaders,
+        domain=domain,
+        name=settings.name,
+        context=None if settings.standalone else context,
+    )
+    rpc_server = RpcServer(RpcHandlers(registry, store, meta, info_builder), leaders, meta, reconciler, publisher, file)
+    return Core(
+        resources=resources,
+        settings=settings,
+        publisher=publisher,
+        registry=registry,
+        store=store,
+        meta=meta,
+        leaders=leaders,
+        nodes=nodes,
+        meta_group=meta_group,
+        requester=requester,
+        interest=interest,
+        source_links=source_links,
+        lifecycle=lifecycle,
+        reconciler=reconciler,
+        info_builder=info_builder,
+        rpc_server=rpc_server,
+        rpc=PeerRpc(rpc_server, requester, nodes, meta, publisher, file),
+        incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
+    )
+
+
+def build_api(core: Core) -> Api:
+    """Construct the API layer."""
+    store, settings, publisher, log = core.store, core.settings, core.publisher, core.resources.log
+    selector = PeerSelector(
+        core.meta.machine, core.nodes, standalone=settings.standalone, unique_tag=settings.options.unique_tag
+    )
+    assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise)
+    capacity = Capacity(core.registry.accounts.values(), settings)
+    backups = BackupTransfers(
+        store,
+        publisher=publisher,
+        interest=core.interest,
+        incarnation=store.incarnation,
+        # Plaintext must not be written to the directory of an encrypted store.
+        spool_directory=None if settings.options.encryption_key else settings.directory,
+        max_payload=settings.max_payload,
+    )
+    handlers = map_handlers(
+        StreamHandlers(store, assigner, core.rpc, core.info_builder, capacity, settings),
+        ConsumerHandlers(core.lifecycle, store, info_builder=core.info_builder, capacity=capacity, settings=settings),
+        ClusterHandlers(core.reconciler, core.meta, assigner, core.registry, core.nodes, settings),
+        BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
+        ImportHandler(store, max_payload=settings.max_payload),
+        RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
+    )
+    dispatcher = ApiDispatcher(handlers, standalone=settings.standalone)
+    router = RequestRouter(store, core.leaders, core.reconciler, core.nodes)
+    server = ApiServer(dispatcher, core.registry.accounts, router, publisher, settings, log)
+    return Api(server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups)
+
+
+def build_monitoring(core: Core, router: RouterLink, info: ServerInfo) -> SystemEndpoints:
+    """Construct the monitoring and maintenance endpoints."""
+    accounts, machine, leaders = core.registry.accounts, core.meta.machine, core.leaders
+    health = HealthMonitor(core.store, core.registry, core.reconciler, core.nodes, leaders, router)
+    collector = StatsCollector(accounts, core.store, core.info_builder, leaders, machine, core.settings.name)
+    return SystemEndpoints(
+        core.resources.engine,
+        core.publisher.system,
+        info,
+        MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
+        GroupReporter(core.store, machine, core.nodes, leaders, health),
+        Maintenance(machine, core.nodes, leaders, core.reconciler, core.rpc),
+    )

@@ -1,0 +1,77 @@
+"""Routes the stream worker's events to the meta state, the reconciler and the operator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from services.jetstream_node.cluster.leaders import LeaderTracker
+from services.jetstream_node.cluster.meta_group import MetaGroup
+from services.jetstream_node.meta.entries import MetaEntry
+from services.jetstream_node.meta.state_machine import AssignmentChange
+from services.jetstream_node.monitoring.incidents import IncidentReporter
+from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.shared.engine.operations import Incident
+from services.shared.engine.streams import META
+
+
+class WorkerEvents:
+    """Implements `WorkerListener`. `halt` stops the role with a fatal error."""
+
+    def __init__(
+        self,
+        meta: MetaStore,
+        meta_group: MetaGroup,
+        leaders: LeaderTracker,
+        reconciler: Reconciler,
+        incidents: IncidentReporter,
+        halt: Callable[[str], None],
+    ) -> None:
+        self._meta = meta
+        self._meta_group = meta_group
+        self._leaders = leaders
+        self._reconciler = reconciler
+        self._incidents = incidents
+        self._halt = halt
+
+    def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
+        """Apply a committed meta entry."""
+        change = self._meta.apply(index, entry)
+        self._check_format()
+        return change
+
+    def on_meta_snapshot(self, index: int, state: str) -> None:
+        """Install a snapshot of the meta state."""
+        self._meta.install_snapshot(index, state)
+        self._check_format()
+
+    def _check_format(self) -> None:
+        if problem := self._meta.format_problem():
+            self._halt(f"Can't run JetStream: {problem}")
+
+    def on_role_change(self, group: int, role: str, leader: int, term: int) -> None:
+        """Record a group's new leader and this node's role in it."""
+        self._leaders.update(group, leader, term=term)
+        if group == META:
+            self._meta_group.on_role_change(role)
+        else:
+            self._reconciler.on_role_change(group, role)
+
+    def on_membership_change(self, group: int, change_index: int) -> None:
+        """Report a completed membership change to the reconciler."""
+        if group != META:
+            self._reconciler.on_membership_change(group, change_index)
+
+    def on_incident(self, group: int, incident: Incident) -> None:
+        """React to a replica incident, or report it to the operator."""
+        match incident.what:
+            case "checkpoint_wanted":
+                self._meta.checkpoint()
+            case "diverged":
+                self._meta_group.on_diverged()
+            case "unknown_format":
+                self._halt(
+                    f"JetStream entry {incident.index} of group {group} has an unknown format version; upgrade this node"
+                )
+            case _:
+                self._incidents.report(group, incident)

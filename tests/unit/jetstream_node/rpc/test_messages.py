@@ -1,0 +1,65 @@
+"""RPCs and meta entries keep the JSON that earlier builds send and store."""
+
+from __future__ import annotations
+
+import json
+
+import msgspec
+import pytest
+
+from services.jetstream_node.rpc.messages import RpcRequest, decode_call, decode_response
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
+
+STREAM = {"account": "A", "name": "S"}
+NODE = {"number": 1, "life": 2, "start": 3, "name": "n1", "tags": ["a"], "memory_bytes": 4, "file_bytes": 5}
+CONFIG = to_json(StreamConfig(name="S"))
+ENTRIES = [
+    {"create": {"account": "A", "config": CONFIG, "created": "t", "peers": [1], "birth": [[1, 2]], "filling": 0}},
+    {"update": {"account": "A", "config": CONFIG}},
+    {"update": {"account": "A", "config": CONFIG, "peers": [2], "begun": "t"}},
+    {"settled": STREAM | {"order": 7}},
+    {"filled": STREAM},
+    {"delete": STREAM},
+    {"node": NODE},
+    {"remove_node": {"number": 1}},
+    {"nothing": {}},
+    {"nothing": {"epoch": 1}},
+    {"nothing": {"store_format": 2}},
+]
+CALLS = [
+    {"describe": {"now": "t", "versions": False}},
+    {"usage": {}},
+    {"term": {}},
+    {"consumers": {}},
+    {"restore": {}},
+    {"order": {"set_state": {"name": "C", "state": {"pending": {}}}}},
+    {"order": {"create_consumer": {"name": "C", "config": to_json(ConsumerConfig()), "created": "t"}}},
+    *({"commit": entry} for entry in ENTRIES),
+]
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_call_round_trip(call: JsonObject) -> None:
+    assert to_json(decode_call(call)) == call
+
+
+@pytest.mark.parametrize(
+    "target", [{"group": 0, "do": CALLS[0]}, {"groups": [1], "do": CALLS[1]}, {"left": 1, "hosts": [2]}]
+)
+def test_request_round_trip(target: JsonObject) -> None:
+    request = target | {"at": 0, "from": 1, "meta_id": 0}
+    assert to_json(msgspec.convert(request, RpcRequest)) == request
+
+
+@pytest.mark.parametrize("text", [b'{"by":1}', b'{"done":{},"by":1}', b'{"refused":[503,10008,"x"],"by":1}'])
+def test_response_round_trip(text: bytes) -> None:
+    assert to_json(decode_response(text)) == json.loads(text)
+
+
+def test_unknown_call_is_rejected() -> None:
+    with pytest.raises(ApiError, match="unknown RPC"):
+        decode_call({"other": {}})
