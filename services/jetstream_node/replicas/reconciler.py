@@ -306,7 +306,7 @@ class Reconciler:
         except ApiError:
             return ""  # this node has no replica
         with suppress(ApiError):
-            if not view.is_wanted or epoch(await self._coordinator.leader_term(group)) == epoch(view.last_term):
+            if not view.is_assigned or epoch(await self._coordinator.leader_term(group)) == epoch(view.last_term):
                 return ""
         return "the stream may have resumed without this replica after a lost quorum"
 

@@ -152,4 +152,4 @@ class RaftStatus(Struct, frozen=True):
     voters: list[int] = []
     followers: list[FollowerProgress] = field(default_factory=list, name="others")
     is_changing: bool = False
-    is_wanted: bool = False
+    is_assigned: bool = field(default=False, name="is_wanted")

@@ -32,7 +32,7 @@ async def test_moved_and_deleted_streams_are_removed() -> None:
         removed.append(group)
 
     async def raft_status(group):
-        return RaftStatus(is_wanted=False)
+        return RaftStatus(is_assigned=False)
 
     unused: Any = None
     store: Any = SimpleNamespace(remove=remove, raft_status=raft_status)
