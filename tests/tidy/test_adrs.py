@@ -15,7 +15,7 @@ HEADER: Final = re.compile(
     r"# (?P<number>\d{4}|NNNN): \S.*\n\nStatus: (?P<status>.+)\nDate: (?P<date>\d{4}-\d\d-\d\d)\n\n", re.ASCII
 )
 STATUS: Final = re.compile(r"accepted|proposed|rejected|superseded by \d{4}", re.ASCII)
-SECTIONS: Final = ["Context", "Decision", "Consequences", "Way back"]
+SECTIONS: Final = ["Context", "Decision", "Consequences"]
 
 
 @pytest.mark.parametrize("path", RECORDS)

@@ -8,10 +8,20 @@ import sys
 from pathlib import Path
 
 import pytest
+from msgspec.structs import fields
+
+from services.cli.main import TOOLS
+from services.shared.config.options.node import FleetOptions
+from services.shared.config.schema.unsupported import UNSUPPORTED
 
 ROOT = Path(__file__).resolve().parents[3]
-PAGES = sorted([ROOT / "README.md", ROOT / "CONTRIBUTING.md", *(ROOT / "docs").rglob("*.md")])
+PAGES = sorted([*ROOT.glob("*.md"), ROOT / "tests" / "README.md", *(ROOT / "docs").rglob("*.md")])
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+
+
+def read_help(*subcommand: str) -> str:
+    command = [sys.executable, "-m", "services.cli.main", *subcommand, "--help"]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=True).stdout
 
 
 def commands(program: str) -> set[str]:
@@ -24,6 +34,35 @@ def commands(program: str) -> set[str]:
 def test_link_targets_exist(page: Path) -> None:
     for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", page.read_text()):
         assert (page.parent / target).exists(), f"{page.name} links to {target}"
+
+
+def test_link_anchors_exist() -> None:
+    for page in PAGES:
+        for target, anchor in re.findall(r"\]\(([^)#:]*)#([^)]+)\)", page.read_text()):
+            prose = BLOCK.sub("", (page.parent / (target or page.name)).read_text())
+            headings = re.findall(r"^#+ (.+)$", prose.lower(), re.MULTILINE)
+            anchors = {re.sub(r"[^\w -]", "", heading).replace(" ", "-") for heading in headings}
+            assert anchor in anchors, f"{page.name} links to {target}#{anchor}"
+
+
+@pytest.mark.parametrize("subcommand", [*TOOLS, "store export"])
+def test_reference_matches_help(subcommand: str) -> None:
+    words = subcommand.split()
+    section = (ROOT / "docs/reference.md").read_text().partition(f"### {words[0]}\n")[2].partition("\n#")[0]
+    flag = re.compile(r"--\w+(?:-\w+)*")
+    # The page lists migrate's connection flags once, for the source.
+    expected = set(flag.findall(read_help(*words).replace("--to-", "--from-"))) - {"--help"}
+    assert set(flag.findall(section)) == expected
+
+
+def test_reference_lists_fleet_options() -> None:
+    section = (ROOT / "docs/reference.md").read_text().partition("## The fleet block\n")[2].partition("\n#")[0]
+    assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == {field.name for field in fields(FleetOptions)}
+
+
+def test_compatibility_lists_unsupported_options() -> None:
+    documented = set(re.findall(r"`(\w+)`", (ROOT / "docs/compatibility.md").read_text()))
+    assert {name for block in UNSUPPORTED.values() for name in block} <= documented
 
 
 def test_documented_make_targets_exist() -> None:
@@ -39,9 +78,7 @@ def test_documented_ci_stages_exist() -> None:
 
 
 def test_documented_subcommands_exist() -> None:
-    usage = subprocess.run(
-        [sys.executable, "-m", "services.cli.main", "help"], cwd=ROOT, capture_output=True, text=True, check=True
-    ).stdout
+    usage = read_help()
     known = set(re.findall(r"^  ([a-z_-]+) ", usage, re.MULTILINE))
     assert commands("natsfleet") <= known
     assert {"server", "status"} <= commands("natsfleet")
@@ -52,8 +89,6 @@ def test_documented_paths_exist() -> None:
     directories = "services|engine|tests|spec|docs|bench|deploy"
     for page in PAGES:
         for path in re.findall(rf"`((?:{directories})/[\w./-]+)`", page.read_text()):
-            if "NNNN" in path or path.endswith("spec/wire/name.txt"):
-                continue
             assert (ROOT / path).exists(), f"{page.name} refers to missing path {path}"
 
 
