@@ -1,4 +1,4 @@
-# Built from the root of the repository: docker build -f deploy/Dockerfile -t natsfleet .
+# Build from the repository root: docker build -f deploy/Dockerfile -t natsfleet .
 
 # The builder needs Rust and apt. The runtime needs Python 3.11 or newer, and a glibc no older than the builder's.
 ARG BUILDER_IMAGE=rust:1.95-slim-trixie
@@ -31,7 +31,7 @@ COPY deploy/edge /etc/natsfleet/edge
 USER 10001
 VOLUME /var/lib/natsfleet
 EXPOSE 4222 6222 7422 8222
-# Readiness records say whether every role serves; a port that answers would not.
+# Check the readiness records, because an open port does not show that every role is ready.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=5s --retries=3 CMD ["natsfleet", "status", "/var/lib/natsfleet"]
 ENTRYPOINT ["natsfleet", "server"]
 CMD ["-c", "/etc/natsfleet/service.conf"]

@@ -1,4 +1,4 @@
-# What every container of a node has, whether it runs all roles or one.
+# Base services for a node's containers, whether they run all roles or one.
 services:
   container:
     image: natsfleet

@@ -1,4 +1,4 @@
-# Operator mode with one container per role. Name it after operator.yml and roles.yml.
+# Operator mode with one container per role. List this file after operator.yml and roles.yml.
 x-operator: &operator
   command: [-c, cluster/operator.conf]
 

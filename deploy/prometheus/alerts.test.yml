@@ -12,7 +12,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222", job: "natsfleet"}
-            exp_annotations: {summary: "n1:8222 does not answer scrapes."}
+            exp_annotations: {summary: "n1:8222 cannot be scraped."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_node_up{instance="n1:8222", node="n3"}', values: 1x20 0x40}
@@ -22,7 +22,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, node: "n3"}
-            exp_annotations: {summary: "Other nodes do not reach n3."}
+            exp_annotations: {summary: "Other nodes cannot reach n3."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_routes_unreachable{instance="n1:8222"}', values: 0x20 1x40}
@@ -134,7 +134,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: critical, instance: "n1:8222"}
-            exp_annotations: {summary: "The disk of n1:8222 is full or refuses writes."}
+            exp_annotations: {summary: "The disk of n1:8222 is full or writes are failing."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_jetstream_disk_free_bytes{instance="n1:8222"}', values: 50x20 9x40}
@@ -180,7 +180,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", stream: "ORDERS", consumer: "worker"}
-            exp_annotations: {summary: "The ack floor of APP > ORDERS > worker does not move; see /why/stall."}
+            exp_annotations: {summary: "The ack floor of APP > ORDERS > worker is not advancing; see /why/stall."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_stream_source_up{instance="n1:8222", account="APP", stream="ORDERS", origin="EVENTS"}', values: 1x20 0x40}
@@ -190,7 +190,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", stream: "ORDERS", origin: "EVENTS"}
-            exp_annotations: {summary: "Stream APP > ORDERS hears nothing from its origin EVENTS."}
+            exp_annotations: {summary: "Stream APP > ORDERS receives no messages or heartbeats from its origin EVENTS."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_leafnode_connected{instance="n1:8222", account="APP", remote="edge"}', values: 1x5 stale}
@@ -201,7 +201,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, account: "APP", remote: "edge"}
-            exp_annotations: {summary: "Leafnode edge was connected within the last day and is gone."}
+            exp_annotations: {summary: "Leafnode edge was connected within the last day but is now disconnected."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_leafnode_remotes_connected{instance="n1:8222"}', values: 1x20 0x40}
@@ -212,7 +212,7 @@ tests:
         eval_time: 50m
         exp_alerts:
           - exp_labels: {severity: warning, instance: "n1:8222"}
-            exp_annotations: {summary: "n1:8222 is cut off from its hub."}
+            exp_annotations: {summary: "n1:8222 is disconnected from its hub."}
   - interval: 1m
     input_series:
       - {series: 'natsfleet_expiry_time_seconds{instance="n1:8222", kind="certificate", name="hub.pem"}', values: 1211400x60}

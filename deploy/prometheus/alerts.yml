@@ -7,13 +7,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer scrapes."
+          summary: "{{ $labels.instance }} cannot be scraped."
       - alert: NatsfleetNodeMissing
         expr: min by (node) (natsfleet_jetstream_node_up) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Other nodes do not reach {{ $labels.node }}."
+          summary: "Other nodes cannot reach {{ $labels.node }}."
       - alert: NatsfleetRouteDown
         expr: natsfleet_routes_unreachable > 0
         for: 5m
@@ -78,7 +78,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full or refuses writes."
+          summary: "The disk of {{ $labels.instance }} is full or writes are failing."
       - alert: NatsfleetDiskLow
         expr: natsfleet_jetstream_disk_free_bytes / natsfleet_jetstream_disk_bytes < 0.1
         for: 5m
@@ -107,13 +107,13 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The ack floor of {{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }} does not move; see /why/stall."
+          summary: "The ack floor of {{ $labels.account }} > {{ $labels.stream }} > {{ $labels.consumer }} is not advancing; see /why/stall."
       - alert: NatsfleetSourceSilent
         expr: min by (account, stream, origin, api) (natsfleet_stream_source_up) == 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} hears nothing from its origin {{ $labels.origin }}."
+          summary: "Stream {{ $labels.account }} > {{ $labels.stream }} receives no messages or heartbeats from its origin {{ $labels.origin }}."
       - alert: NatsfleetLeafnodeMissing
         expr: |
           count by (account, remote) (last_over_time(natsfleet_leafnode_connected[1d]))
@@ -121,13 +121,13 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Leafnode {{ $labels.remote }} was connected within the last day and is gone."
+          summary: "Leafnode {{ $labels.remote }} was connected within the last day but is now disconnected."
       - alert: NatsfleetHubUnreachable
         expr: natsfleet_leafnode_remotes_connected < natsfleet_leafnode_remotes
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is cut off from its hub."
+          summary: "{{ $labels.instance }} is disconnected from its hub."
       - alert: NatsfleetCredentialExpiring
         expr: min by (kind, name) (natsfleet_expiry_time_seconds) - time() < 14 * 86400
         labels: {severity: warning}

@@ -1,7 +1,8 @@
-/* Remembers how to undo what a program writes below a folder until that is synced. A library to be preloaded.
+/* An LD_PRELOAD library that keeps undo records for writes that have not been fsynced, to simulate power loss.
  *
- * UNSYNCED_BELOW is the folder, UNSYNCED_NOTES where the notes go. Notes are written before what they undo, and go when it
- * is synced; they outlive the program. `tests/kit/power_loss.py` says what they look like, and undoes.
+ * UNSYNCED_BELOW is the directory to watch, and UNSYNCED_NOTES the directory for the records. Old data is recorded
+ * before each write and discarded on fsync. The records outlive the process; `tests/kit/power_loss.py` documents their
+ * format and applies them.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -16,10 +17,10 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-static const char *below, *notes;
-static size_t below_length;
-/* A note and what it is about belong together. */
-static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER;
+static const char *watched_dir, *undo_dir;
+static size_t watched_dir_length;
+/* Makes an operation and its undo record atomic across threads. */
+static pthread_mutex_t undo_lock = PTHREAD_MUTEX_INITIALIZER;
 
 static int (*real_open)(const char *, int, ...);
 static int (*real_openat)(int, const char *, int, ...);
@@ -32,10 +33,10 @@ static int (*real_fdatasync)(int);
 static int (*real_rename)(const char *, const char *);
 static int (*real_mkdir)(const char *, mode_t);
 
-__attribute__((constructor)) static void begin(void) {
-    below = getenv("UNSYNCED_BELOW");
-    notes = getenv("UNSYNCED_NOTES");
-    below_length = below ? strlen(below) : 0;
+__attribute__((constructor)) static void init(void) {
+    watched_dir = getenv("UNSYNCED_BELOW");
+    undo_dir = getenv("UNSYNCED_NOTES");
+    watched_dir_length = watched_dir ? strlen(watched_dir) : 0;
     real_open = dlsym(RTLD_NEXT, "open64");
     real_openat = dlsym(RTLD_NEXT, "openat64");
     real_write = dlsym(RTLD_NEXT, "write");
@@ -48,96 +49,96 @@ __attribute__((constructor)) static void begin(void) {
     real_mkdir = dlsym(RTLD_NEXT, "mkdir");
 }
 
-/* Also the folder itself. */
-static int is_below(const char *path) {
-    return below_length && strncmp(path, below, below_length) == 0 &&
-           (path[below_length] == '/' || path[below_length] == 0);
+/* Whether the path is the watched directory or inside it. */
+static int is_watched_path(const char *path) {
+    return watched_dir_length && strncmp(path, watched_dir, watched_dir_length) == 0 &&
+           (path[watched_dir_length] == '/' || path[watched_dir_length] == 0);
 }
 
-/* Whether a descriptor is a file or a folder that is watched. */
-static int is_watched(int fd, struct stat *about) {
+/* Whether a descriptor is a watched file or directory. */
+static int is_watched_fd(int fd, struct stat *st) {
     char link[64], path[4096];
-    if (!below_length || fstat(fd, about) != 0 || !(S_ISREG(about->st_mode) || S_ISDIR(about->st_mode))) return 0;
+    if (!watched_dir_length || fstat(fd, st) != 0 || !(S_ISREG(st->st_mode) || S_ISDIR(st->st_mode))) return 0;
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t length = readlink(link, path, sizeof path - 1);
     if (length < 0) return 0;
     path[length] = 0;
-    return is_below(path);
+    return is_watched_path(path);
 }
 
-static void note_path(char *path, size_t size, ino_t inode, const char *kind) {
-    snprintf(path, size, "%s/%llu.%s", notes, (unsigned long long)inode, kind);
+static void undo_path(char *path, size_t size, ino_t inode, const char *kind) {
+    snprintf(path, size, "%s/%llu.%s", undo_dir, (unsigned long long)inode, kind);
 }
 
-static void note(ino_t inode, const char *kind, const void *bytes, size_t length) {
+static void append_undo(ino_t inode, const char *kind, const void *bytes, size_t length) {
     char path[4096];
-    note_path(path, sizeof path, inode, kind);
+    undo_path(path, sizeof path, inode, kind);
     int fd = real_open(path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     if (fd < 0 || real_write(fd, bytes, length) != (ssize_t)length) abort();
     close(fd);
 }
 
-static void forget(ino_t inode) {
+static void discard_undo(ino_t inode) {
     char path[4096];
-    note_path(path, sizeof path, inode, "bytes");
+    undo_path(path, sizeof path, inode, "bytes");
     unlink(path);
-    note_path(path, sizeof path, inode, "names");
+    undo_path(path, sizeof path, inode, "names");
     unlink(path);
 }
 
-/* The bytes at a place are about to change, or to be cut off. */
-static void note_bytes(int fd, const struct stat *about, off_t offset, size_t length) {
-    uint64_t size = about->st_size, from = offset;
-    uint64_t there = from >= size ? 0 : size - from < length ? size - from : length;
-    char *bytes = malloc(24 + there);
+/* Saves the file size and a byte range before the range is overwritten or truncated. */
+static void save_range(int fd, const struct stat *st, off_t offset, size_t length) {
+    uint64_t size = st->st_size, from = offset;
+    uint64_t saved = from >= size ? 0 : size - from < length ? size - from : length;
+    char *bytes = malloc(24 + saved);
     if (!bytes) abort();
     memcpy(bytes, &size, 8);
     memcpy(bytes + 8, &from, 8);
-    memcpy(bytes + 16, &there, 8);
-    for (uint64_t at = 0; at < there;) {
+    memcpy(bytes + 16, &saved, 8);
+    for (uint64_t at = 0; at < saved;) {
         int reader = fd;
         char link[64];
-        ssize_t more = pread(reader, bytes + 24 + at, there - at, from + at);
-        if (more <= 0) { /* open for writing only */
+        ssize_t count = pread(reader, bytes + 24 + at, saved - at, from + at);
+        if (count <= 0) { /* open for writing only */
             snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
             reader = real_open(link, O_RDONLY | O_CLOEXEC);
-            more = reader < 0 ? -1 : pread(reader, bytes + 24 + at, there - at, from + at);
+            count = reader < 0 ? -1 : pread(reader, bytes + 24 + at, saved - at, from + at);
             if (reader >= 0) close(reader);
         }
-        if (more <= 0) abort();
-        at += more;
+        if (count <= 0) abort();
+        at += count;
     }
-    note(about->st_ino, "bytes", bytes, 24 + there);
+    append_undo(st->st_ino, "bytes", bytes, 24 + saved);
     free(bytes);
 }
 
-/* The folder of a path, and the name in it. */
-static const char *name_in(const char *path, ino_t *folder) {
-    char above[4096];
-    struct stat about;
+/* Returns the last path component and stores the inode of its parent directory. */
+static const char *split_path(const char *path, ino_t *dir_inode) {
+    char parent[4096];
+    struct stat st;
     const char *name = strrchr(path, '/') + 1;
-    snprintf(above, sizeof above, "%.*s", (int)(name - path), path);
-    *folder = stat(above, &about) == 0 ? about.st_ino : 0;
+    snprintf(parent, sizeof parent, "%.*s", (int)(name - path), path);
+    *dir_inode = stat(parent, &st) == 0 ? st.st_ino : 0;
     return name;
 }
 
-static int opened(const char *path, int flags, mode_t mode) {
-    struct stat about;
-    if (!(flags & (O_CREAT | O_TRUNC)) || !is_below(path)) return real_open(path, flags, mode);
-    pthread_mutex_lock(&turn);
-    int is_new = stat(path, &about) != 0;
+static int tracked_open(const char *path, int flags, mode_t mode) {
+    struct stat st;
+    if (!(flags & (O_CREAT | O_TRUNC)) || !is_watched_path(path)) return real_open(path, flags, mode);
+    pthread_mutex_lock(&undo_lock);
+    int is_new = stat(path, &st) != 0;
     int fd = real_open(path, flags, mode), error = errno;
-    if (fd >= 0 && (is_new || flags & O_TRUNC) && fstat(fd, &about) == 0) {
-        forget(about.st_ino); /* of a file that had the number before, or of what was cut off */
-        note_bytes(fd, &about, 0, 0);
+    if (fd >= 0 && (is_new || flags & O_TRUNC) && fstat(fd, &st) == 0) {
+        discard_undo(st.st_ino); /* the inode was reused or the file truncated */
+        save_range(fd, &st, 0, 0);
     }
     if (fd >= 0 && is_new) {
         char line[4096];
-        ino_t folder;
-        const char *name = name_in(path, &folder);
-        note(folder, "names", line, snprintf(line, sizeof line, "made\t%s\n", name));
+        ino_t dir_inode;
+        const char *name = split_path(path, &dir_inode);
+        append_undo(dir_inode, "names", line, snprintf(line, sizeof line, "made\t%s\n", name));
     }
-    pthread_mutex_unlock(&turn);
+    pthread_mutex_unlock(&undo_lock);
     errno = error;
     return fd;
 }
@@ -146,82 +147,82 @@ static int opened(const char *path, int flags, mode_t mode) {
     mode_t mode = 0; \
     if ((flags) & (O_CREAT | O_TMPFILE)) { va_list rest; va_start(rest, flags); mode = va_arg(rest, int); va_end(rest); }
 
-int open(const char *path, int flags, ...) { MODE(flags, mode) return opened(path, flags, mode); }
-int open64(const char *path, int flags, ...) { MODE(flags, mode) return opened(path, flags, mode); }
+int open(const char *path, int flags, ...) { MODE(flags, mode) return tracked_open(path, flags, mode); }
+int open64(const char *path, int flags, ...) { MODE(flags, mode) return tracked_open(path, flags, mode); }
 int openat(int at, const char *path, int flags, ...) {
     MODE(flags, mode)
-    return path[0] == '/' ? opened(path, flags, mode) : real_openat(at, path, flags, mode);
+    return path[0] == '/' ? tracked_open(path, flags, mode) : real_openat(at, path, flags, mode);
 }
 int openat64(int at, const char *path, int flags, ...) {
     MODE(flags, mode)
-    return path[0] == '/' ? opened(path, flags, mode) : real_openat(at, path, flags, mode);
+    return path[0] == '/' ? tracked_open(path, flags, mode) : real_openat(at, path, flags, mode);
 }
 
-#define NOTED(type, fd, offset, length, act) \
-    struct stat about; \
-    if (!is_watched(fd, &about)) return act; \
-    pthread_mutex_lock(&turn); \
-    fstat(fd, &about); \
-    note_bytes(fd, &about, offset, length); \
-    type done = act; \
+#define WITH_UNDO(type, fd, offset, length, call) \
+    struct stat st; \
+    if (!is_watched_fd(fd, &st)) return call; \
+    pthread_mutex_lock(&undo_lock); \
+    fstat(fd, &st); \
+    save_range(fd, &st, offset, length); \
+    type result = call; \
     int error = errno; \
-    pthread_mutex_unlock(&turn); \
+    pthread_mutex_unlock(&undo_lock); \
     errno = error; \
-    return done;
+    return result;
 
 ssize_t write(int fd, const void *bytes, size_t length) {
-    NOTED(ssize_t, fd, fcntl(fd, F_GETFL) & O_APPEND ? about.st_size : lseek(fd, 0, SEEK_CUR), length,
+    WITH_UNDO(ssize_t, fd, fcntl(fd, F_GETFL) & O_APPEND ? st.st_size : lseek(fd, 0, SEEK_CUR), length,
           real_write(fd, bytes, length))
 }
 ssize_t pwrite(int fd, const void *bytes, size_t length, off_t at) {
-    NOTED(ssize_t, fd, at, length, real_pwrite(fd, bytes, length, at))
+    WITH_UNDO(ssize_t, fd, at, length, real_pwrite(fd, bytes, length, at))
 }
 ssize_t pwrite64(int fd, const void *bytes, size_t length, off_t at) { return pwrite(fd, bytes, length, at); }
 int ftruncate(int fd, off_t size) {
-    NOTED(int, fd, size, about.st_size > size ? about.st_size - size : 0, real_ftruncate(fd, size))
+    WITH_UNDO(int, fd, size, st.st_size > size ? st.st_size - size : 0, real_ftruncate(fd, size))
 }
 int ftruncate64(int fd, off_t size) { return ftruncate(fd, size); }
-int posix_fallocate(int fd, off_t at, off_t length) { NOTED(int, fd, at, 0, real_fallocate(fd, at, length)) }
+int posix_fallocate(int fd, off_t at, off_t length) { WITH_UNDO(int, fd, at, 0, real_fallocate(fd, at, length)) }
 int posix_fallocate64(int fd, off_t at, off_t length) { return posix_fallocate(fd, at, length); }
 
-static int synced(int fd, int (*sync)(int)) {
-    struct stat about;
-    if (!is_watched(fd, &about)) return sync(fd);
-    pthread_mutex_lock(&turn);
+static int tracked_sync(int fd, int (*sync)(int)) {
+    struct stat st;
+    if (!is_watched_fd(fd, &st)) return sync(fd);
+    pthread_mutex_lock(&undo_lock);
     int failed = sync(fd), error = errno;
-    if (!failed) forget(about.st_ino);
-    pthread_mutex_unlock(&turn);
+    if (!failed) discard_undo(st.st_ino);
+    pthread_mutex_unlock(&undo_lock);
     errno = error;
     return failed;
 }
 
-int fsync(int fd) { return synced(fd, real_fsync); }
-int fdatasync(int fd) { return synced(fd, real_fdatasync); }
+int fsync(int fd) { return tracked_sync(fd, real_fsync); }
+int fdatasync(int fd) { return tracked_sync(fd, real_fdatasync); }
 
 int rename(const char *from, const char *to) {
     static unsigned count;
-    if (!is_below(to)) return real_rename(from, to);
+    if (!is_watched_path(to)) return real_rename(from, to);
     char line[8192], saved[4096];
-    ino_t from_folder, to_folder;
-    const char *from_name = name_in(from, &from_folder), *to_name = name_in(to, &to_folder);
-    pthread_mutex_lock(&turn);
-    snprintf(saved, sizeof saved, "%s/%d-%u.saved", notes, getpid(), count++);
-    const char *kept = link(to, saved) == 0 ? strrchr(saved, '/') + 1 : "";
+    ino_t from_dir, to_dir;
+    const char *from_name = split_path(from, &from_dir), *to_name = split_path(to, &to_dir);
+    pthread_mutex_lock(&undo_lock);
+    snprintf(saved, sizeof saved, "%s/%d-%u.saved", undo_dir, getpid(), count++);
+    const char *backup_name = link(to, saved) == 0 ? strrchr(saved, '/') + 1 : "";
     int failed = real_rename(from, to), error = errno;
     if (!failed)
-        note(to_folder, "names", line,
-             snprintf(line, sizeof line, "renamed\t%llu\t%s\t%s\t%s\n", (unsigned long long)from_folder, from_name,
-                      to_name, kept));
-    pthread_mutex_unlock(&turn);
+        append_undo(to_dir, "names", line,
+             snprintf(line, sizeof line, "renamed\t%llu\t%s\t%s\t%s\n", (unsigned long long)from_dir, from_name,
+                      to_name, backup_name));
+    pthread_mutex_unlock(&undo_lock);
     errno = error;
     return failed;
 }
 
-/* A folder may get the number of one that is gone: what was noted of that one is over. */
+/* A new directory may reuse an inode number, so discard any stale undo records. */
 int mkdir(const char *path, mode_t mode) {
-    struct stat about;
+    struct stat st;
     int failed = real_mkdir(path, mode), error = errno;
-    if (!failed && is_below(path) && stat(path, &about) == 0) forget(about.st_ino);
+    if (!failed && is_watched_path(path) && stat(path, &st) == 0) discard_undo(st.st_ino);
     errno = error;
     return failed;
 }

@@ -13,49 +13,49 @@ from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
 UNKNOWN_PROTOCOL_OPERATION: Final = "Unknown Protocol Operation"
-"""A verb that is not one of the protocol, or a payload not followed by CRLF. Closes: Protocol Violation."""
+"""An unknown operation, or a payload not followed by CRLF. Closes: Protocol Violation."""
 
 AUTHORIZATION_VIOLATION: Final = "Authorization Violation"
-"""Any failed authentication, and any operation before one that is required. Closes: Authentication Failure."""
+"""Authentication failed, or an operation preceded a required CONNECT. Closes: Authentication Failure."""
 
 AUTHENTICATION_TIMEOUT: Final = "Authentication Timeout"
-"""No CONNECT in time. Closes: Authentication Timeout."""
+"""The client sent no CONNECT within the authentication timeout. Closes: Authentication Timeout."""
 
 USER_AUTHENTICATION_EXPIRED: Final = "User Authentication Expired"
-"""The user's claim has run out. Closes: Authentication Expired."""
+"""The user JWT expired. Closes: Authentication Expired."""
 
 ACCOUNT_AUTHENTICATION_EXPIRED: Final = "Account Authentication Expired"
-"""The account's claim has run out, or the account was deleted. Closes: Authentication Expired."""
+"""The account JWT expired, or the account was deleted. Closes: Authentication Expired."""
 
 USER_AUTHENTICATION_REVOKED: Final = "User Authentication Revoked"
 """The user was revoked while connected. Closes: Credentials Revoked."""
 
 FAILED_ACCOUNT_REGISTRATION: Final = "Failed Account Registration"
-"""The account could not take the connection; an authorization violation follows and closes."""
+"""The account rejected the connection. An authorization violation follows and closes it."""
 
 MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED: Final = "maximum account active connections exceeded"
-"""The account's limit of connections is reached. Closes: Maximum Account Connections Exceeded."""
+"""The account's connection limit was reached. Closes: Maximum Account Connections Exceeded."""
 
 MAXIMUM_CONNECTIONS_EXCEEDED: Final = "maximum connections exceeded"
-"""The server's limit of connections is reached. Closes: Maximum Connections Exceeded."""
+"""The server's connection limit was reached. Closes: Maximum Connections Exceeded."""
 
 MAXIMUM_SUBSCRIPTIONS_EXCEEDED: Final = "maximum subscriptions exceeded"
-"""The limit of subscriptions is reached. Stays open, unless a lowered limit made it so."""
+"""The subscription limit was reached. Stays open, unless caused by lowering the limit."""
 
 MAXIMUM_PAYLOAD_VIOLATION: Final = "Maximum Payload Violation"
-"""A message is announced larger than allowed. Closes: Maximum Message Payload Exceeded."""
+"""The declared message size exceeds max_payload. Closes: Maximum Message Payload Exceeded."""
 
 MAXIMUM_CONTROL_LINE_EXCEEDED: Final = "maximum control line exceeded"
-"""The arguments of an operation are longer than allowed. Closes: Maximum Control Line Exceeded."""
+"""An operation's arguments exceed max_control_line. Closes: Maximum Control Line Exceeded."""
 
 INVALID_PUBLISH_SUBJECT: Final = "Invalid Publish Subject"
-"""A pedantic connection published to something that is no literal subject. Stays open."""
+"""A pedantic client published to an invalid or wildcard subject. Stays open."""
 
 INVALID_SUBJECT: Final = "Invalid Subject"
-"""SUB with a subject that is not valid. Stays open."""
+"""SUB with an invalid subject. Stays open."""
 
 INVALID_SUBSCRIPTION: Final = "Invalid Subscription"
-"""Another server announced interest in a subject that is not valid. It closes when it reads this."""
+"""A remote server subscribed to an invalid subject. It disconnects when it receives this error."""
 
 INVALID_CLIENT_PROTOCOL: Final = "invalid client protocol"
 """CONNECT with a protocol other than 0 or 1. Closes: Bad Client Protocol Version."""
@@ -70,10 +70,10 @@ SECURE_CONNECTION_TLS_REQUIRED: Final = "Secure Connection - TLS Required"
 """The TLS handshake did not finish in time. Closes: TLS Handshake Failure."""
 
 CONNECTION_THROTTLING_IS_ACTIVE: Final = "Connection throttling is active. Please try again later."
-"""More TLS connections a second than connection_rate_limit allows. Closes: Maximum Connections Exceeded."""
+"""The rate of new TLS connections exceeds connection_rate_limit. Closes: Maximum Connections Exceeded."""
 
 VIOLATION_TOO_MANY_TOKENS: Final = ", too many tokens"
-"""Continues a subscription violation: the subject has more tokens than max_sub_tokens."""
+"""Suffix of a subscription violation: the subject has more tokens than max_sub_tokens."""
 
 CLOSES: Final[Mapping[str, CloseReason]] = MappingProxyType(
     {
@@ -113,10 +113,10 @@ def permissions_violation_for_subscription(subject: str | bytes) -> str:
 
 
 def violation_using_queue(queue: str | bytes) -> str:
-    """Continues a subscription violation: the subscription named a queue group."""
+    """Suffix of a subscription violation: the subscription has a queue group."""
     return " using queue " + quote(queue)
 
 
 def violation_sid(sid: str | bytes) -> str:
-    """Continues a subscription violation: an existing subscription was taken away."""
+    """Suffix of a subscription violation: an existing subscription was removed."""
     return " (sid " + quote(sid) + ")"
