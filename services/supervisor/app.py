@@ -26,8 +26,7 @@ from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.roles import ROLES, RoleSpec
 from services.supervisor.node.startup import StartError, open_node
-from services.supervisor.process.fork import fork
-from services.supervisor.process.role_process import RoleProcess
+from services.supervisor.process.role_process import RoleProcess, fork
 from services.supervisor.reload.result import ReloadFunction
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 Events are handled one at a time, in order, and only `poll` blocks. A role that dies is restarted while the others keep
 running. The loop ends when all roles have exited after a shutdown. It uses no threads, so forking stays safe. The
-signal, restart and shutdown policies are in `lifecycle`; `reload.pending` decides when a reload is complete.
+signal, restart and shutdown policies are in `lifecycle`; `reload.coordinator` runs reloads.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from typing import Final, assert_never
 from services.shared.process.control import (
     AccountLookupDone,
     ApplyJwts,
-    ChangeAccounts,
     Failed,
     Finished,
     LameDuck,
@@ -25,27 +24,24 @@ from services.shared.process.control import (
     LookupAccount,
     Ready,
     ReloadAck,
-    ReloadOutcome,
     RequestReload,
     Stop,
     StreamsReady,
     ToSupervisor,
 )
-from services.shared.process.control import Reload as ReloadOrder
 from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from services.shared.process.signal_pipe import SignalPipe
-from services.supervisor.lifecycle.restarts import CrashHistory, GiveUp, RestartAt, decide_restart
+from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
 from services.supervisor.lifecycle.shutdown import Kill, RequestStop, Shutdown
 from services.supervisor.lifecycle.signals import Phase, SignalAction, decide_action, format_trapped_line
 from services.supervisor.log.banner import ready_lines
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.roles import JETSTREAM, RESOLVER
 from services.supervisor.node.state import Node
-from services.supervisor.process.fork import fork
-from services.supervisor.process.role_process import RoleProcess, describe_exit
-from services.supervisor.reload.pending import PendingReload
+from services.supervisor.process.role_process import RoleProcess, describe_exit, fork
+from services.supervisor.reload.coordinator import ReloadCoordinator
+from services.supervisor.reload.pending import Requester
 from services.supervisor.reload.reloader import Reloader
-from services.supervisor.reload.result import ReloadError, ReloadResult
 from services.supervisor.status.files import StatusFiles
 
 CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
@@ -74,13 +70,17 @@ class SupervisorLoop:
         self._running = running
         self._log = log
         self._status_files = status_files
-        self._reloader = reloader
+        self._reloads = ReloadCoordinator(
+            reloader,
+            running=running,
+            log=log,
+            status_files=status_files,
+            wall_ns=time.time_ns,
+            monotonic_ns=time.monotonic_ns,
+        )
         self._specs = {spec.name: spec for spec in node.plan.roles}
-        self._histories = {name: CrashHistory() for name in self._specs}
-        self._restarts: dict[str, int] = {}
-        self._incarnations = dict.fromkeys(self._specs, 0)
+        self._restarts = RestartSchedule()
         self._finished: set[str] = set()
-        self._pending_reload: PendingReload | None = None
         self._enter_phase(Phase.SERVING)
         self._ready_logged = False
         self._shutdown: Shutdown | None = None
@@ -123,12 +123,11 @@ class SupervisorLoop:
             self._on_signal(signum)
 
     def _timeout_ms(self, now_ns: int) -> int | None:
-        deadlines = list(self._restarts.values())
-        deadlines += [process.kill_at_ns for process in self._running.values() if process.kill_at_ns is not None]
-        deadlines += [self._pending_reload.deadline_ns] if self._pending_reload is not None else []
+        timers = [self._restarts.next_deadline_ns(), self._reloads.next_deadline_ns()]
+        timers += [process.kill_at_ns for process in self._running.values()]
         if self._shutdown is not None:
-            deadline = self._shutdown.next_deadline_ns(frozenset(self._running))
-            deadlines += [deadline] if deadline is not None else []
+            timers.append(self._shutdown.next_deadline_ns(frozenset(self._running)))
+        deadlines = [at_ns for at_ns in timers if at_ns is not None]
         if not deadlines:
             return None
         return max(0, -((now_ns - min(deadlines)) // 1_000_000))  # rounded up
@@ -148,14 +147,12 @@ class SupervisorLoop:
             if process.kill_at_ns is not None and now_ns >= process.kill_at_ns:
                 process.kill_at_ns = None
                 process.kill()
-        if self._pending_reload is not None and self._pending_reload.is_complete(now_ns=now_ns):
-            self._complete_reload(self._pending_reload)
+        self._reloads.poll(now_ns)
         if self._shutdown is not None:
             self._step_shutdown(self._shutdown, now_ns)
             return
-        for name in [name for name, at_ns in self._restarts.items() if now_ns >= at_ns]:
-            del self._restarts[name]
-            self._restart(name)
+        for name, incarnation in self._restarts.pop_due(now_ns).items():
+            self._restart(name, incarnation)
 
     # Signals
 
@@ -173,7 +170,7 @@ class SupervisorLoop:
                 if self._shutdown is not None:
                     self._shutdown.force()
             case SignalAction.RELOAD:
-                self._reload()
+                self._reloads.reload()
             case SignalAction.REOPEN_LOG:
                 self._log.reopen()
             case SignalAction.LAME_DUCK:
@@ -189,53 +186,9 @@ class SupervisorLoop:
         self._phase = phase
         self._phase_since_ns = time.monotonic_ns()
 
-    def _reload(self, *, requester: tuple[RoleProcess, int] | None = None) -> None:
-        """Reload the configuration.
-
-        Completion is logged, and reported to `requester`, once every role has applied it.
-        """
-        try:
-            reloaded = self._reloader.reload()
-        except ReloadError as error:
-            self._log.write("ERR", f"Failed to reload server configuration: {error}")
-            if requester is not None:
-                requester[0].send(ReloadOutcome(request_id=requester[1], error=str(error)))
-            return
-        self._broadcast_reload(reloaded, requester=requester)
-
-    def _broadcast_reload(self, reloaded: ReloadResult, *, requester: tuple[RoleProcess, int] | None) -> None:
-        """Send the new options to every role."""
-        if self._pending_reload is not None:
-            self._complete_reload(self._pending_reload)  # log the previous reload's completion first
-        *changes, final_line = reloaded.lines
-        for line in changes:
-            self._log.write(reloaded.level, line)
-        self._status_files.apply_reload(reloaded.options)
-        pending = self._pending_reload = PendingReload(
-            roles=self._running,
-            line=final_line,
-            loaded_at_ns=time.time_ns(),
-            now_ns=time.monotonic_ns(),
-            requester=requester and (requester[0].spec.name, requester[1]),
-            level=reloaded.level,
-        )
-        for process in self._running.values():
-            if reloaded.changes is not None:
-                process.send(ChangeAccounts(changes=reloaded.changes, loaded_at_ns=pending.loaded_at_ns))
-                continue
-            process.send(ReloadOrder(options=reloaded.options, loaded_at_ns=pending.loaded_at_ns))
-
-    def _complete_reload(self, pending: PendingReload) -> None:
-        """Log that the reload is complete and notify the requester, if any."""
-        self._pending_reload = None
-        self._log.write(pending.level, pending.line)
-        if pending.requester is not None and pending.requester[0] in self._running:
-            role, request_id = pending.requester
-            self._running[role].send(ReloadOutcome(request_id=request_id))
-
     def _enter_lame_duck(self) -> None:
         self._enter_phase(Phase.LAME_DUCK)
-        self._restarts.clear()
+        self._restarts.cancel_all()
         self._log.write("INF", "Entering lame duck mode, stop accepting new clients")
         # The kernel keeps accepting connections as long as any process holds the listening socket.
         self._node.close_listeners(_CLIENT_LISTENERS)
@@ -252,7 +205,7 @@ class SupervisorLoop:
         if self._shutdown is not None:
             return
         self._enter_phase(Phase.STOPPING)
-        self._restarts.clear()
+        self._restarts.cancel_all()
         self._log.write("INF", "Initiating Shutdown...")
         self._shutdown = Shutdown(self._specs)
 
@@ -303,16 +256,13 @@ class SupervisorLoop:
                 self._finished.add(process.spec.name)
                 self._end_lame_duck_if_finished()
             case RequestReload():
-                self._reload(requester=(process, record.request_id))
+                self._reloads.reload(Requester(process.spec.name, record.request_id))
             case ApplyJwts():
-                self._broadcast_reload(
-                    self._reloader.update_accounts(record.tokens), requester=(process, record.request_id)
-                )
+                self._reloads.update_accounts(record.tokens, Requester(process.spec.name, record.request_id))
             case LookupAccount() | AccountLookupDone():
                 self._relay_account_lookup(record)
             case ReloadAck():
-                if self._pending_reload is not None:
-                    self._pending_reload.on_applied(process.spec.name, loaded_at_ns=record.loaded_at_ns)
+                self._reloads.on_applied(process.spec.name, loaded_at_ns=record.loaded_at_ns)
             case _:
                 assert_never(record)
 
@@ -336,7 +286,7 @@ class SupervisorLoop:
         if self._ready_logged or self._phase is not Phase.SERVING or not self._essential_roles_ready():
             return
         self._ready_logged = True
-        options = self._reloader.options
+        options = self._reloads.options
         for level, text in ready_lines(options, self._node.plan, addresses=self._node.addresses):
             self._log.write(level, text)
         self._status_files.write_ports_file(options.ports_file_dir)
@@ -372,8 +322,7 @@ class SupervisorLoop:
         self._log_output(process, lines)
         process.close()
         del self._running[name]
-        if self._pending_reload is not None:
-            self._pending_reload.on_role_exit(name)
+        self._reloads.on_role_exit(name)
         self._status_files.mark_down(name)
         if self._phase is Phase.STOPPING:
             return
@@ -387,13 +336,11 @@ class SupervisorLoop:
     def _schedule_restart(self, process: RoleProcess, exit_message: str) -> None:
         name = process.spec.name
         now_ns = time.monotonic_ns()
-        decision = decide_restart(self._histories[name], ready_since_ns=process.ready_since_ns, now_ns=now_ns)
+        decision = self._restarts.on_exit(name, ready_since_ns=process.ready_since_ns, now_ns=now_ns)
         match decision:
             case RestartAt():
                 wait_ms = (decision.at_ns - now_ns) // 1_000_000
                 self._log.write("ERR", f"{exit_message}, restarting {f'in {wait_ms} ms' if wait_ms else 'immediately'}")
-                self._histories[name] = decision.history
-                self._restarts[name] = decision.at_ns
             case GiveUp():
                 self._log.write("ERR", exit_message)
                 reason = f"it exited {decision.failed_starts} times before becoming ready"
@@ -403,12 +350,11 @@ class SupervisorLoop:
             case _:
                 assert_never(decision)
 
-    def _restart(self, name: str) -> None:
-        self._incarnations[name] += 1
+    def _restart(self, name: str, incarnation: int) -> None:
         spec = self._specs[name]
-        process = RoleProcess(spec, fork(spec), incarnation=self._incarnations[name])
+        process = RoleProcess(spec, fork(spec), incarnation=incarnation)
         self._running[name] = process
-        options, incarnation = self._reloader.options, process.incarnation
+        options = self._reloads.options
         process.start(
             self._node.build_role_plan(spec, options=options, identity=self._identity, incarnation=incarnation)
         )

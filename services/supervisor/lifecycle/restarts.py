@@ -7,6 +7,7 @@ becomes ready between crashes is restarted indefinitely.
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from msgspec import Struct
@@ -59,3 +60,37 @@ def backoff_ns(crashes: int) -> int:
         return 0
     exponent = min(crashes - 2, 32)
     return min(FIRST_DELAY_NS << exponent, DELAY_NS_MAX)
+
+
+class RestartSchedule:
+    """The crash history and pending restart of each role."""
+
+    __slots__ = ("_due_ns", "_histories", "_incarnations")
+
+    def __init__(self) -> None:
+        self._histories: dict[str, CrashHistory] = {}
+        self._due_ns: dict[str, int] = {}
+        self._incarnations: Counter[str] = Counter()
+
+    def on_exit(self, role: str, *, ready_since_ns: int | None, now_ns: int) -> RestartAt | GiveUp:
+        """Record a crash and schedule a restart, unless the role has failed to start too often."""
+        history = self._histories.get(role, CrashHistory())
+        decision = decide_restart(history, ready_since_ns=ready_since_ns, now_ns=now_ns)
+        if isinstance(decision, RestartAt):
+            self._histories[role] = decision.history
+            self._due_ns[role] = decision.at_ns
+        return decision
+
+    def pop_due(self, now_ns: int) -> dict[str, int]:
+        """Remove the restarts that are due, and return each role's new incarnation number."""
+        due = [role for role, at_ns in self._due_ns.items() if now_ns >= at_ns]
+        for role in due:
+            del self._due_ns[role]
+            self._incarnations[role] += 1
+        return {role: self._incarnations[role] for role in due}
+
+    def next_deadline_ns(self) -> int | None:
+        return min(self._due_ns.values(), default=None)
+
+    def cancel_all(self) -> None:
+        self._due_ns.clear()

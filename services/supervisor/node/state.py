@@ -34,8 +34,9 @@ class OpenListener(Struct, frozen=True, kw_only=True):
 
 
 class Node(Struct, frozen=True, kw_only=True):
-    """A started node. `program` is the executable name used in messages and file names; `started_ns` is wall-clock
-    time.
+    """A started node.
+
+    `program` is the executable name used in messages and file names; `started_ns` is wall-clock time.
 
     `rendezvous` is keyed by router number. `extra_router_listeners` holds the sockets of additional routers, by role
     and listener name. `is_separate` means that this supervisor runs only one of the node's roles.

@@ -13,11 +13,16 @@ from typing import Final
 from services.shared.process.control import ChannelClosedError, ControlChannel, ToRole, ToSupervisor
 from services.shared.process.plan_transfer import send_plan
 from services.shared.process.role_plan import RolePlan
-from services.shared.process.spawn import ForkedRole
+from services.shared.process.spawn import ForkedRole, fork_role
 from services.supervisor.node.roles import RoleSpec
 
 OUTPUT_LINE_BYTES_MAX: Final = 8_192
 _READ_BYTES: Final = 65_536
+
+
+def fork(spec: RoleSpec) -> ForkedRole:
+    """Fork a process that imports the role's module and waits for its plan."""
+    return fork_role(module=spec.module, comm=spec.comm, title=f"natsfleet: {spec.name}")
 
 
 class RoleProcess:

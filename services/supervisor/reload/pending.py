@@ -7,12 +7,19 @@ A reload is only logged and acknowledged once it is in effect. A dead or unrespo
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from services.shared.telemetry.log import Level
 
 RELOAD_TIMEOUT_NS: Final = 2_000_000_000
 """How long to wait for the roles before treating a reload as complete."""
+
+
+class Requester(NamedTuple):
+    """The role that requested a reload, and the ID that it expects in the outcome."""
+
+    role: str
+    request_id: int
 
 
 class PendingReload:
@@ -27,7 +34,7 @@ class PendingReload:
         line: str,
         loaded_at_ns: int,
         now_ns: int,
-        requester: tuple[str, int] | None = None,
+        requester: Requester | None = None,
         level: Level = "INF",
     ) -> None:
         self._pending_roles = set(roles)
@@ -36,7 +43,6 @@ class PendingReload:
         self.loaded_at_ns = loaded_at_ns
         self.deadline_ns = now_ns + RELOAD_TIMEOUT_NS
         self.requester = requester
-        """The role that requested the reload, and its request ID."""
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
         """Record that a role has applied the reload identified by `loaded_at_ns`."""

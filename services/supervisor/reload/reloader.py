@@ -43,5 +43,5 @@ class Reloader:
 
         previous, self.options = self.options, with_changed_accounts(self.options, tokens)
         changes = diff_accounts(previous, self.options)
-        line = f"Accounts updated: {len(changes.accounts)}, removed: {len(changes.gone)}"
+        line = f"Accounts updated: {len(changes.accounts)}, removed: {len(changes.removed)}"
         return ReloadResult(options=self.options, lines=(line,), level="DBG", changes=changes)

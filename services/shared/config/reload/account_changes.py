@@ -13,7 +13,7 @@ class AccountChanges(Struct, frozen=True, kw_only=True):
     """Added or modified accounts, and the names of removed ones."""
 
     accounts: tuple[AccountOptions, ...]
-    gone: tuple[str, ...] = ()
+    removed: tuple[str, ...] = ()
 
 
 def diff_accounts(before: Options, after: Options) -> AccountChanges:
@@ -21,10 +21,10 @@ def diff_accounts(before: Options, after: Options) -> AccountChanges:
     old, new = ({account.name: account for account in options.accounts} for options in (before, after))
     return AccountChanges(
         accounts=tuple(account for name, account in new.items() if old.get(name) != account),
-        gone=tuple(name for name in old if name not in new),
+        removed=tuple(name for name in old if name not in new),
     )
 
 
 def apply_account_changes(options: Options, changes: AccountChanges) -> Options:
     accounts = {account.name: account for account in (*options.accounts, *changes.accounts)}
-    return replace(options, accounts=tuple(accounts[name] for name in accounts if name not in changes.gone))
+    return replace(options, accounts=tuple(accounts[name] for name in accounts if name not in changes.removed))

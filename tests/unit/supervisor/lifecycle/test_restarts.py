@@ -3,10 +3,12 @@
 from services.supervisor.lifecycle.restarts import (
     DELAY_NS_MAX,
     FAILED_STARTS_MAX,
+    FIRST_DELAY_NS,
     STABLE_NS,
     CrashHistory,
     GiveUp,
     RestartAt,
+    RestartSchedule,
     backoff_ns,
     decide_restart,
 )
@@ -60,3 +62,15 @@ def test_role_that_becomes_ready_is_always_restarted() -> None:
         decision = decide_restart(history, ready_since_ns=NOW - 1, now_ns=NOW)
         assert isinstance(decision, RestartAt)
         history = decision.history
+
+
+def test_schedule_backs_off_and_counts_incarnations_per_role() -> None:
+    schedule = RestartSchedule()
+    schedule.on_exit("router", ready_since_ns=0, now_ns=0)
+    assert schedule.pop_due(0) == {"router": 1}
+    for role in ("router", "monitor"):
+        schedule.on_exit(role, ready_since_ns=0, now_ns=0)
+    assert schedule.pop_due(0) == {"monitor": 1}
+    assert schedule.next_deadline_ns() == FIRST_DELAY_NS
+    assert schedule.pop_due(FIRST_DELAY_NS) == {"router": 2}
+    assert schedule.next_deadline_ns() is None

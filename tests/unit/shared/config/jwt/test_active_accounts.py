@@ -78,9 +78,11 @@ def test_untrusted_accounts_are_not_loaded() -> None:
 
 
 def test_account_diff_contains_only_changes() -> None:
-    gone, same, old, new, other = (AccountOptions(name=name) for name in ("gone", "same", "changes", "changes", "new"))
+    removed, same, old, new, other = (
+        AccountOptions(name=name) for name in ("removed", "same", "changes", "changes", "new")
+    )
     new = replace(new, nkey="A")
-    before, after = (replace(Options(), accounts=accounts) for accounts in ((gone, same, old), (same, new, other)))
+    before, after = (replace(Options(), accounts=accounts) for accounts in ((removed, same, old), (same, new, other)))
     changes = diff_accounts(before, after)
-    assert changes == AccountChanges(accounts=(new, other), gone=("gone",))
+    assert changes == AccountChanges(accounts=(new, other), removed=("removed",))
     assert apply_account_changes(before, changes) == after

@@ -1,0 +1,102 @@
+"""Sends reloaded options to the roles, and reports completion once all have applied them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from services.shared.config.options.node import Options
+from services.shared.process.control import ChangeAccounts, Reload, ReloadOutcome
+from services.supervisor.log.writer import LogWriter
+from services.supervisor.process.role_process import RoleProcess
+from services.supervisor.reload.pending import PendingReload, Requester
+from services.supervisor.reload.reloader import Reloader
+from services.supervisor.reload.result import ReloadError, ReloadResult
+from services.supervisor.status.files import StatusFiles
+
+
+class ReloadCoordinator:
+    """Runs one reload at a time. `running` is a live view of the role processes."""
+
+    def __init__(
+        self,
+        reloader: Reloader,
+        *,
+        running: Mapping[str, RoleProcess],
+        log: LogWriter,
+        status_files: StatusFiles,
+        wall_ns: Callable[[], int],
+        monotonic_ns: Callable[[], int],
+    ) -> None:
+        self._reloader = reloader
+        self._running = running
+        self._log = log
+        self._status_files = status_files
+        self._wall_ns = wall_ns
+        self._monotonic_ns = monotonic_ns
+        self._pending: PendingReload | None = None
+
+    @property
+    def options(self) -> Options:
+        """The most recently loaded options."""
+        return self._reloader.options
+
+    def reload(self, requester: Requester | None = None) -> None:
+        """Reread the configuration. The outcome is logged and sent to `requester`."""
+        try:
+            reloaded = self._reloader.reload()
+        except ReloadError as error:
+            self._log.write("ERR", f"Failed to reload server configuration: {error}")
+            self._respond(requester, error=str(error))
+            return
+        self._broadcast(reloaded, requester)
+
+    def update_accounts(self, tokens: Mapping[str, str], requester: Requester) -> None:
+        """Apply account JWTs from the resolver."""
+        self._broadcast(self._reloader.update_accounts(tokens), requester)
+
+    def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
+        if self._pending is not None:
+            self._pending.on_applied(role, loaded_at_ns=loaded_at_ns)
+
+    def on_role_exit(self, role: str) -> None:
+        if self._pending is not None:
+            self._pending.on_role_exit(role)
+
+    def next_deadline_ns(self) -> int | None:
+        return None if self._pending is None else self._pending.deadline_ns
+
+    def poll(self, now_ns: int) -> None:
+        """Complete the pending reload if every role has applied it or its deadline has passed."""
+        if self._pending is not None and self._pending.is_complete(now_ns=now_ns):
+            self._complete(self._pending)
+
+    def _broadcast(self, reloaded: ReloadResult, requester: Requester | None) -> None:
+        if self._pending is not None:
+            self._complete(self._pending)  # Log the previous reload's completion first.
+        *changes, final_line = reloaded.lines
+        for line in changes:
+            self._log.write(reloaded.level, line)
+        self._status_files.apply_reload(reloaded.options)
+        loaded_at_ns = self._wall_ns()
+        self._pending = PendingReload(
+            roles=self._running,
+            line=final_line,
+            loaded_at_ns=loaded_at_ns,
+            now_ns=self._monotonic_ns(),
+            requester=requester,
+            level=reloaded.level,
+        )
+        for process in self._running.values():
+            if reloaded.changes is None:
+                process.send(Reload(options=reloaded.options, loaded_at_ns=loaded_at_ns))
+            else:
+                process.send(ChangeAccounts(changes=reloaded.changes, loaded_at_ns=loaded_at_ns))
+
+    def _complete(self, pending: PendingReload) -> None:
+        self._pending = None
+        self._log.write(pending.level, pending.line)
+        self._respond(pending.requester)
+
+    def _respond(self, requester: Requester | None, *, error: str = "") -> None:
+        if requester is not None and requester.role in self._running:
+            self._running[requester.role].send(ReloadOutcome(request_id=requester.request_id, error=error))
