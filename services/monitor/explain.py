@@ -27,8 +27,9 @@ class ExplainEndpoints:
         return render_reply((await self._servers.query("WHYPERMISSION", _parse_options(request, PERMISSION_PARAMS)))[0])
 
     async def delivery(self, request: Request) -> HttpResponse:
-        """Serve `/why/delivery?account=..&subject=..`. Each next-hop server is queried for its receivers, listed under
-        `there`.
+        """Serve `/why/delivery?account=..&subject=..`.
+
+        Each next-hop server is queried for its receivers, which are listed under `there`.
         """
         reply = (await self._servers.query("WHYDELIVERY", _parse_options(request, DELIVERY_PARAMS)))[0]
         data = reply.data

@@ -19,8 +19,9 @@ async def fetch_router_report(servers: ServerQueryClient, server: ServerRef) -> 
 async def fetch_jetstream_reports(
     servers: ServerQueryClient, *, account: str = "", stream: str = ""
 ) -> list[JetStreamReport]:
-    """Return the reports of all reachable JetStream nodes, local node first, or none if the local node does not
-    respond.
+    """Return the reports of all reachable JetStream nodes, local node first.
+
+    The list is empty if the local node does not respond.
     """
 
     async def fetch(server: ServerRef) -> list[JetStreamReport]:

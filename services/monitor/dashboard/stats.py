@@ -34,7 +34,7 @@ def _build_server_row(reply: ServerReply, health: ServerReply | None) -> dict[st
     sent = data.get("sent_to_clients") or data["sent"]
     return row | {
         "health": _format_health(health),
-        "started_ms": _parse_timestamp_ms(data["start"]),
+        "started_ms": int(datetime.fromisoformat(data["start"]).timestamp()) * 1000,
         "cpu": data["cpu"],
         "cores": data["cores"],
         "memory": data["mem"],
@@ -192,13 +192,3 @@ def _traffic(received: Mapping[str, int], sent: Mapping[str, int]) -> dict[str, 
         "out_msgs": sent["msgs"],
         "out_bytes": sent["bytes"],
     }
-
-
-def _parse_timestamp_ms(text: str) -> int:
-    """Convert an RFC 3339 timestamp to Unix milliseconds.
-
-    The fraction is dropped, since it may be too precise for Python.
-    """
-    whole, _, rest = text.partition(".")
-    zone = rest.lstrip("0123456789") if rest else ""
-    return int(datetime.fromisoformat((whole + zone).replace("Z", "+00:00")).timestamp() * 1000)

@@ -68,8 +68,9 @@ class ScrapeError(Exception):
 
 
 class MetricsEndpoint:
-    """Serves `/metrics`. `requests` holds the monitoring port's request counts; `processes` returns each role's
-    resource usage.
+    """Serves `/metrics`.
+
+    `requests` holds the monitoring port's request counts; `processes` returns each role's resource usage.
     """
 
     def __init__(

@@ -49,8 +49,9 @@ class ExporterMetrics:
         self._labels = {"server_id": server_id}
 
     def collect(self, views: Mapping[str, View], accounts: Iterable[View]) -> list[Metric]:
-        """Return all metrics. `views` holds the responses named in `EXPORTER_VIEWS`, and `accounts` the details of
-        each account.
+        """Return all metrics.
+
+        `views` holds the responses named in `EXPORTER_VIEWS`, and `accounts` the details of each account.
         """
         return [
             *self._collect_flattened("varz", views["varz"]),

@@ -27,6 +27,4 @@ def parse_uptime_s(text: str) -> int:
 
 def parse_timestamp_s(text: str) -> float:
     """Convert an RFC 3339 timestamp to Unix seconds, with microsecond precision."""
-    head, point, rest = text.partition(".")
-    fraction = point + rest.rstrip("Z")[:6] if point else ""
-    return datetime.fromisoformat(f"{head.removesuffix('Z')}{fraction}+00:00").timestamp()
+    return datetime.fromisoformat(text).timestamp()

@@ -13,8 +13,9 @@ CONNECTIONS_MAX: Final = 768
 
 
 class HttpConnection(H11Protocol):
-    """An HTTP connection with a timeout for the first request. uvicorn's idle timeout only starts after the first
-    response.
+    """An HTTP connection with a timeout for the first request.
+
+    uvicorn's idle timeout only starts after the first response.
     """
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]

@@ -20,7 +20,6 @@ _TEXT: Final = "text/plain; charset=utf-8"
 _INVALID_OPTIONS_CODE: Final = 500
 """The error code that servers return for invalid options. It maps to HTTP 400."""
 NO_GROUPS: Final = "No Raft nodes registered"
-NO_SUCH_GROUPS: Final = "No Raft nodes returned, check supplied filters"
 
 
 class PageFormat(Enum):

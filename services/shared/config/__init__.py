@@ -4,7 +4,7 @@
 - `schema`: converts that map to options and collects errors.
 - `options`: the frozen option records.
 - `jwt`: converts account JWTs to account options.
-- `overrides`, `defaults`: apply command-line flags and default values.
+- `flags`, `defaults`: apply command-line flags and default values.
 - `validation`: checks for conflicting options (not run by `-t`).
 - `reload`: compares two configurations.
 

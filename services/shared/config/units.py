@@ -11,6 +11,7 @@ from typing import Final
 from services.shared.config.errors import ParseError
 from services.shared.wire.quote import quote
 
+INT32_MAX: Final = 2**31 - 1
 INT64_MAX: Final = 2**63 - 1
 INT64_MIN: Final = -(2**63)
 

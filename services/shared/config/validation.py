@@ -67,10 +67,8 @@ def validate_options(options: Options) -> None:
 
 
 def _check_default_domain(options: Options, *, account: str, domain: str) -> None:
-    name, declared = (
-        quote(account),
-        next((candidate for candidate in options.accounts if candidate.name == account), None),
-    )
+    name = quote(account)
+    declared = next((candidate for candidate in options.accounts if candidate.name == account), None)
     if options.operators.enabled:
         if not is_public(account, KeyKind.ACCOUNT):
             raise ValidationError(

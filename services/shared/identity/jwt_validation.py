@@ -202,9 +202,8 @@ def _decode_segment(chunk: str) -> dict[str, Any]:
     try:
         value = json.loads(raw.decode(), parse_constant=_reject_constant)
         if b"\\u" in raw:
-            json.dumps(
-                value, ensure_ascii=False
-            ).encode()  # Rejects unpaired surrogates, which cannot be sent as UTF-8.
+            # Reject unpaired surrogates, which cannot be sent as UTF-8.
+            json.dumps(value, ensure_ascii=False).encode()
     except (ValueError, RecursionError):
         raise ClaimsError("JWT segment is not JSON") from None
     if type(value) is not dict:

@@ -55,8 +55,9 @@ def build_tls_server(options: TlsOptions) -> TlsServer:
 
 
 def build_tls_client(options: TlsOptions) -> TlsClient:
-    """Build a client configuration, which presents its certificate on request and verifies the server unless
-    `insecure`.
+    """Build a client configuration.
+
+    The client presents its certificate on request, and verifies the server unless `insecure` is set.
     """
     return _native.TlsClient(
         certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],

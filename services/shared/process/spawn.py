@@ -47,17 +47,17 @@ def fork_role(*, module: str, comm: str, title: str) -> ForkedRole:
     """
     parent = os.getpid()
     fill_standard_descriptors()
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     output, child_output = os.pipe2(os.O_CLOEXEC)
     gc.freeze()  # Keeps the collector from dirtying copy-on-write pages.
     flush_output()
     pid = os.fork()
     if pid == 0:
-        _child_main(module, comm=comm, title=title, control=theirs.fileno(), output=child_output, parent=parent)
-    theirs.close()
+        _child_main(module, comm=comm, title=title, control=child_end.fileno(), output=child_output, parent=parent)
+    child_end.close()
     os.close(child_output)
     os.set_blocking(output, False)
-    return ForkedRole(pid=pid, control=ours.detach(), output=output)
+    return ForkedRole(pid=pid, control=parent_end.detach(), output=output)
 
 
 def fill_standard_descriptors() -> None:
@@ -80,8 +80,8 @@ def _child_main(module: str, *, comm: str, title: str, control: int, output: int
         plan = _wait_for_plan(control)
         garbage.resume()
         code = EXIT_CRASHED if plan is None else run(plan)
-    except SystemExit as end:
-        code = end.code if isinstance(end.code, int) else EXIT_CRASHED
+    except SystemExit as exit_request:
+        code = exit_request.code if isinstance(exit_request.code, int) else EXIT_CRASHED
     except BaseException:
         import traceback
 

@@ -24,8 +24,8 @@ def merge_samples(
     """Merge the stacks, sum identical ones, and label each with its thread."""
     known: list[Location] = [tuple(location) for location in locations]
     sums: dict[tuple[str, tuple[Location, ...]], list[int]] = {}
-    for thread, is_main, stack_id, numbers, count, spent_ns in rows:
-        stack = [known[number] for number in numbers]
+    for thread, is_main, stack_id, indexes, count, spent_ns in rows:
+        stack = [known[index] for index in indexes]
         if is_main and stack_id in python_stacks:
             stack = [*_native_frames(stack), *((function,) for function in python_stacks[stack_id])]
         total = sums.setdefault((thread, tuple(stack)), [0, 0])
@@ -40,8 +40,8 @@ def merge_samples(
 def format_threads(rows: Iterable[Row], locations: Sequence[Sequence[Function]]) -> str:
     """Format each thread's native stack, innermost frame first."""
     parts = []
-    for thread, _, _, numbers, _, _ in rows:
-        calls = (f"  {name} {file}:{line}\n" for number in numbers for name, file, line in locations[number])
+    for thread, _, _, indexes, _, _ in rows:
+        calls = (f"  {name} {file}:{line}\n" for index in indexes for name, file, line in locations[index])
         parts.append(f"native thread {thread}:\n{''.join(calls)}")
     return "\n".join(sorted(parts))
 

@@ -70,7 +70,11 @@ class Profiler:
         Raise ProfileBusyError if allocations are already being traced.
         """
         started_ns = time.time_ns()
-        samples = await self._allocated(duration_ns) if duration_ns else await trio.to_thread.run_sync(_resident)
+        samples = (
+            await self._trace_allocations(duration_ns)
+            if duration_ns
+            else await trio.to_thread.run_sync(_sample_resident_memory)
+        )
         profile = Profile(kinds=MEMORY_KINDS, samples=samples, taken_at_ns=started_ns, duration_ns=duration_ns)
         return await trio.to_thread.run_sync(encode_pprof, profile)
 
@@ -86,10 +90,10 @@ class Profiler:
         if as_text:
             return (tasks + "\n" + format_threads(rows, locations)).encode(errors="replace")
         samples = merge_samples(rows, locations, {})
-        seen = [Sample(stack=item.stack, values=item.values[:1], labels=item.labels) for item in samples]
-        return encode_pprof(Profile(kinds=STACK_KINDS, samples=seen, taken_at_ns=started_ns))
+        thread_counts = [Sample(stack=item.stack, values=item.values[:1], labels=item.labels) for item in samples]
+        return encode_pprof(Profile(kinds=STACK_KINDS, samples=thread_counts, taken_at_ns=started_ns))
 
-    async def _allocated(self, duration_ns: int) -> list[Sample]:
+    async def _trace_allocations(self, duration_ns: int) -> list[Sample]:
         if self._tracing:
             raise ProfileBusyError("allocation profiling already in use")
         self._tracing = True
@@ -131,6 +135,6 @@ def _line(frame: tracemalloc.Frame) -> Location:
     return ((frame.filename.rpartition("/")[2], frame.filename, frame.lineno),)
 
 
-def _resident() -> list[Sample]:
+def _sample_resident_memory() -> list[Sample]:
     with open("/proc/self/smaps", encoding="utf-8", errors="replace") as lines:
         return memory_samples(lines)

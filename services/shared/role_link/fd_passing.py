@@ -38,25 +38,25 @@ def enlarge_send_buffer(link: socket.socket) -> None:
 
 def make_rendezvous() -> tuple[int, int]:
     """Return the router's end and the roles' end of a new rendezvous."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
-    ours.setblocking(False)
-    return ours.detach(), theirs.detach()
+    router_end, role_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    router_end.setblocking(False)
+    return router_end.detach(), role_end.detach()
 
 
 def send_link(rendezvous: int, role: str) -> socket.socket:
     """Create a link, pass one end to the router and return the other, non-blocking. Raise OSError if the send fails."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    enlarge_send_buffer(ours)
-    enlarge_send_buffer(theirs)
-    with theirs, socket.socket(fileno=os.dup(rendezvous)) as channel:
+    role_end, router_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    enlarge_send_buffer(role_end)
+    enlarge_send_buffer(router_end)
+    with router_end, socket.socket(fileno=os.dup(rendezvous)) as channel:
         channel.settimeout(0)
         try:
-            socket.send_fds(channel, [role.encode()], [theirs.fileno()])
+            socket.send_fds(channel, [role.encode()], [router_end.fileno()])
         except OSError:
-            ours.close()
+            role_end.close()
             raise
-    ours.setblocking(False)
-    return ours
+    role_end.setblocking(False)
+    return role_end
 
 
 def receive_links(rendezvous: socket.socket) -> list[PassedLink]:

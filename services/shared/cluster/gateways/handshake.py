@@ -21,7 +21,7 @@ from services.shared.cluster.gateways.protocol import (
 from services.shared.cluster.gateways.remote_clusters import RemoteClusters
 from services.shared.cluster.routes.handshake import CheckPassword, Credentials, Failed
 from services.shared.cluster.routes.pool import Rejection
-from services.shared.cluster.routes.protocol import LINE_BYTES_MAX, MalformedLineError
+from services.shared.cluster.routes.protocol import LineBuffer, MalformedLineError
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
@@ -59,29 +59,11 @@ def _gateway_error(argument: bytes) -> Failed:
     return _reject(CloseReason.PARSE_ERROR, f"Gateway Error {argument.decode(errors='replace')[:256]}")
 
 
-class _LineBuffer:
-    """Splits input into protocol lines."""
-
-    __slots__ = ("received",)
-
-    def __init__(self) -> None:
-        self.received = b""
-
-    def next(self) -> tuple[bytes, bytes] | None:
-        """Pop the next line as (uppercase verb, argument), or return None if it is incomplete."""
-        line, newline, rest = self.received.partition(b"\n")
-        if not newline:
-            return None
-        self.received = rest
-        verb, _, argument = line.removesuffix(b"\r").partition(b" ")
-        return verb.upper(), argument.strip()
-
-    def too_long(self) -> Failed | None:
-        """Return a failure if the incomplete line exceeds the length limit."""
-        if len(self.received) <= LINE_BYTES_MAX:
-            return None
-        text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
-        return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
+def _check_line_length(lines: LineBuffer) -> Failed | None:
+    if not lines.is_too_long:
+        return None
+    text = errors.MAXIMUM_CONTROL_LINE_EXCEEDED
+    return _reject(CloseReason.MAXIMUM_CONTROL_LINE_EXCEEDED, text, err=text)
 
 
 class OutboundHandshake:
@@ -93,7 +75,7 @@ class OutboundHandshake:
         self._clusters = clusters
         self._name = name
         self._credentials = credentials
-        self._input = _LineBuffer()
+        self._input = LineBuffer()
         self._info: GatewayInfo | None = None
         self.output = b""
 
@@ -104,7 +86,7 @@ class OutboundHandshake:
             before = self._input.received
             line = self._input.next()
             if line is None:
-                return self._input.too_long()
+                return _check_line_length(self._input)
             outcome = self._handle_line(*line, before)
             if outcome is not None:
                 return outcome
@@ -155,7 +137,7 @@ class InboundHandshake:
         self._clusters = clusters
         self._cert_authorized = cert_authorized
         self._expected = expected
-        self._input = _LineBuffer()
+        self._input = LineBuffer()
         self._connect: GatewayConnect | None = None
         self._pending_connect: GatewayConnect | None = None
         self.output = clusters.info_line()
@@ -177,7 +159,7 @@ class InboundHandshake:
             step = self._authenticate(*line) if self._connect is None else self._handle_info(self._connect, *line)
             if step is not None:
                 return step
-        return self._input.too_long()
+        return _check_line_length(self._input)
 
     def _authenticate(self, verb: bytes, argument: bytes) -> Failed | CheckPassword | None:
         if verb == b"-ERR":

@@ -47,6 +47,14 @@ IMPLICIT_ROUTES_MAX: Final = 256
 """Maximum number of implicit routes dialed concurrently."""
 
 
+class RouteSettings(Struct, frozen=True, kw_only=True):
+    """The route settings that a reload replaces together."""
+
+    options: ClusterOptions
+    layers: RouteLayers
+    reporting: ErrorReporting
+
+
 class DialTarget(Struct, frozen=True, kw_only=True):
     """A URL and credentials to dial. `configured` is the original URL string of an explicit route."""
 
@@ -76,18 +84,14 @@ class RouteDialer:
     def __init__(
         self,
         mesh: Mesh,
-        options: ClusterOptions,
+        settings: RouteSettings,
         *,
-        layers: RouteLayers,
-        reporting: ErrorReporting,
         pool_connector: PoolConnector,
         register: RegisterRoute,
         log: Logger,
     ) -> None:
         self._mesh = mesh
-        self._options = options
-        self._layers = layers
-        self._reporting = reporting
+        self._settings = settings
         self._pool_connector = pool_connector
         self._register = register
         self._log = log
@@ -96,7 +100,7 @@ class RouteDialer:
         self.server_ids: dict[str, str] = {}
         """The server ID found at each configured URL; empty for a route to self."""
         self.on_identified: Callable[[], None] = lambda: None
-        self._untried = set(options.routes)
+        self._untried = set(settings.options.routes)
         self.tried = trio.Event()
         """Set once every configured route has been tried."""
         if not self._untried:
@@ -108,11 +112,9 @@ class RouteDialer:
             scope = self._explicit[text] = trio.CancelScope()
             nursery.start_soon(self._run_explicit, text, scope)
 
-    def reload(
-        self, options: ClusterOptions, *, layers: RouteLayers, reporting: ErrorReporting, removed: Iterable[str]
-    ) -> None:
+    def reload(self, settings: RouteSettings, *, removed: Iterable[str]) -> None:
         """Apply reloaded options and stop dialing the `removed` routes."""
-        self._options, self._layers, self._reporting = options, layers, reporting
+        self._settings = settings
         for text in removed:
             self._explicit.pop(text).cancel()
 
@@ -145,7 +147,7 @@ class RouteDialer:
                 await self._fill_pool(server_id, target, solicited=isinstance(outcome, Established))
             else:
                 self._log_failure(outcome, attempt, connected=connected)
-            wait_s = retry_after_s(attempt, backoff=self._options.connect_backoff)
+            wait_s = retry_after_s(attempt, backoff=self._settings.options.connect_backoff)
             await trio.sleep(wait_s + random.uniform(0, JITTER_S))
 
     async def dial_implicit(self, dial: Dial) -> None:
@@ -155,10 +157,10 @@ class RouteDialer:
         except ValueError as error:
             self._log.debug(f"Ignoring implicit route with invalid URL: {error}")
             return
-        configured = {parse_route_url(text).address for text in self._options.routes}
+        configured = {parse_route_url(text).address for text in self._settings.options.routes}
         if url.address in configured | self._implicit or len(self._implicit) >= IMPLICIT_ROUTES_MAX:
             return
-        credentials = Credentials(user=self._options.user, password=self._options.password)
+        credentials = Credentials(user=self._settings.options.user, password=self._settings.options.password)
         target = DialTarget(
             url=url,
             credentials=credentials if dial.auth_required else Credentials(),
@@ -167,7 +169,7 @@ class RouteDialer:
         self._implicit.add(url.address)
         try:
             attempt, connected = 0, False
-            while attempt <= self._options.connect_retries:
+            while attempt <= self._settings.options.connect_retries:
                 attempt += 1
                 outcome = await self._dial(target)
                 if isinstance(outcome, Failed) and (outcome.rejection.self_route or outcome.rejection.duplicate_of):
@@ -178,7 +180,7 @@ class RouteDialer:
                     await self._fill_pool(server_id, target, solicited=True)
                 else:
                     self._log_failure(outcome, attempt, connected=connected)
-                wait_s = 0 if server_id else retry_after_s(attempt, backoff=self._options.connect_backoff)
+                wait_s = 0 if server_id else retry_after_s(attempt, backoff=self._settings.options.connect_backoff)
                 await trio.sleep(wait_s + random.uniform(0, JITTER_S))
         finally:
             self._implicit.discard(url.address)
@@ -214,11 +216,14 @@ class RouteDialer:
         layered = LayeredStream(stream.socket)
         try:
             with stream.socket:
-                outcome = await start_tls(layered, self._layers.dial(target.url.host), self._layers) or outcome
-                if layered.tls is None and self._layers.uses_tls:
+                outcome = (
+                    await start_tls(layered, self._settings.layers.dial(target.url.host), self._settings.layers)
+                    or outcome
+                )
+                if layered.tls is None and self._settings.layers.uses_tls:
                     return outcome
                 with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
-                    outcome = await run_handshake(layered, handshake, self._layers)
+                    outcome = await run_handshake(layered, handshake, self._settings.layers)
                     if isinstance(outcome, Established):
                         ip, port = stream.socket.getpeername()[:2]
                         return self._register(layered, outcome, ip=ip, port=port, target=target)
@@ -237,7 +242,7 @@ class RouteDialer:
     def _log_failure(self, outcome: HandshakeResult, attempt: int, *, connected: bool) -> None:
         """Log a failed attempt as an error if a report is due, otherwise at debug level."""
         again = "re-" if connected else ""
-        due = self._reporting.is_due(attempt, connected_before=connected)
+        due = self._settings.reporting.is_due(attempt, connected_before=connected)
         write = self._log.error if due else self._log.debug
         write(f"Error trying to {again}connect to route (attempt {attempt}): {_failure_message(outcome)}")
 

@@ -19,7 +19,7 @@ from services.shared.cluster.compression import OFF, UnknownCompressionError, ne
 from services.shared.cluster.routes.mesh import Mesh
 from services.shared.cluster.routes.pool import Rejection, RouteKey
 from services.shared.cluster.routes.protocol import (
-    LINE_BYTES_MAX,
+    LineBuffer,
     MalformedLineError,
     RouteConnect,
     RouteInfo,
@@ -100,33 +100,6 @@ def _reject(reason: CloseReason, text: str, *, err: str = "") -> Failed:
     return Failed(rejection=Rejection(reason=reason, text=err), text=text)
 
 
-class _LineBuffer:
-    """Splits input into protocol lines."""
-
-    __slots__ = ("received",)
-
-    def __init__(self) -> None:
-        self.received = b""
-
-    def next(self) -> tuple[bytes, bytes] | None:
-        """Pop the next line as (uppercase verb, argument), or return None if it is incomplete."""
-        line, newline, rest = self.received.partition(b"\n")
-        if not newline:
-            return None
-        self.received = rest
-        verb, _, argument = line.removesuffix(b"\r").partition(b" ")
-        return verb.upper(), argument.strip()
-
-    def take(self) -> bytes:
-        """Remove and return all buffered input."""
-        received, self.received = self.received, b""
-        return received
-
-    @property
-    def is_too_long(self) -> bool:
-        return len(self.received) > LINE_BYTES_MAX and b"\n" not in self.received[:LINE_BYTES_MAX]
-
-
 class OutboundHandshake:
     """The dialing side of a handshake. The caller sends and clears `output`, and must call `release` at the end.
 
@@ -153,7 +126,7 @@ class OutboundHandshake:
         self._key: RouteKey | None = None
         self._credentials = credentials
         self._gossip_mode = gossip_mode
-        self._lines = _LineBuffer()
+        self._lines = LineBuffer()
         self._info: RouteInfo | None = None
         self._compression: str | None = None
         self.output = b""
@@ -282,7 +255,7 @@ class InboundHandshake:
         self._mesh = mesh
         self._expected = expected
         self._cert_authorized = cert_authorized
-        self._lines = _LineBuffer()
+        self._lines = LineBuffer()
         self._connect: RouteConnect | None = None
         self._pending_connect: RouteConnect | None = None
         self._compression = ""

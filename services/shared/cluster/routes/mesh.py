@@ -299,9 +299,7 @@ class Mesh:
         ]
 
     def _handle_dedicated_route_request(self, peer: Peer, info: RouteInfo) -> list[Action]:
-        """Acknowledge that the peer is moving an account to a dedicated route, and clear its interest on pooled
-        routes.
-        """
+        """Acknowledge an account's move to a dedicated route, and clear its interest on pooled routes."""
         if not info.account:
             return []
         pooled = [cid for key, cid in self._routes[peer.info.server_id].items() if not key.account]
@@ -320,11 +318,8 @@ class Mesh:
         A new pool size reconnects all routes. New permissions are sent on every route, because nats-server resends
         previously filtered interest per route.
         """
-        before, size_before, permissions_before = (
-            self._reloadable_info(),
-            self._pool_config.size,
-            self._local.permissions,
-        )
+        before = self._reloadable_info()
+        size_before, permissions_before = self._pool_config.size, self._local.permissions
         if not local.cluster_dynamic:
             self._name_is_final = True
             self._infos = {peer_id: replace(info, cluster=local.cluster) for peer_id, info in self._infos.items()}

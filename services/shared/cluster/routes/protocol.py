@@ -25,6 +25,33 @@ class MalformedLineError(ValueError):
     """A peer sent an invalid INFO or CONNECT."""
 
 
+class LineBuffer:
+    """Splits input into protocol lines."""
+
+    __slots__ = ("received",)
+
+    def __init__(self) -> None:
+        self.received = b""
+
+    def next(self) -> tuple[bytes, bytes] | None:
+        """Pop the next line as (uppercase verb, argument), or return None if it is incomplete."""
+        line, newline, rest = self.received.partition(b"\n")
+        if not newline:
+            return None
+        self.received = rest
+        verb, _, argument = line.removesuffix(b"\r").partition(b" ")
+        return verb.upper(), argument.strip()
+
+    def take(self) -> bytes:
+        """Remove and return all buffered input."""
+        received, self.received = self.received, b""
+        return received
+
+    @property
+    def is_too_long(self) -> bool:
+        return len(self.received) > LINE_BYTES_MAX and b"\n" not in self.received[:LINE_BYTES_MAX]
+
+
 class RouteInfo(Struct, frozen=True, kw_only=True):
     """A route peer's INFO. `fields` is the raw JSON object, which gossip forwards.
 

@@ -14,7 +14,7 @@ import trio
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.cluster.routes.actions import Action, ClearInterest, Dial, Drop, ResendInterest, SendLine
 from services.shared.cluster.routes.backoff import RETRY_S, ErrorReporting
-from services.shared.cluster.routes.dialer import DialTarget, RouteDialer
+from services.shared.cluster.routes.dialer import DialTarget, RouteDialer, RouteSettings
 from services.shared.cluster.routes.handshake import (
     CheckPassword,
     Credentials,
@@ -78,22 +78,14 @@ class RouteService:
         self.gateways: PeerObserver | None = None
         self.on_routes: Callable[[], None] = lambda: None
         """Called when a route is established or closed."""
-        self._options = options
+        settings = RouteSettings(options=options, layers=layers, reporting=reporting)
+        self._settings = settings
         self._transport = transport
-        self._layers = layers
         self._on_change = on_change
         self._log = log
         self._advertised = mesh.advertised_cluster
         self._pool_connector = PoolConnector(mesh)
-        self.dialer = RouteDialer(
-            mesh,
-            options,
-            layers=layers,
-            reporting=reporting,
-            pool_connector=self._pool_connector,
-            register=self._register,
-            log=log,
-        )
+        self.dialer = RouteDialer(mesh, settings, pool_connector=self._pool_connector, register=self._register, log=log)
         self._probed: set[int] = set()
         self._handshakes = 0
 
@@ -101,7 +93,7 @@ class RouteService:
         """Accept inbound routes and dial the configured ones until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.dialer.add_routes(nursery, dict.fromkeys(self._options.routes))
+            self.dialer.add_routes(nursery, dict.fromkeys(self._settings.options.routes))
             while True:
                 await trio.lowlevel.wait_readable(listener)
                 try:
@@ -179,14 +171,15 @@ class RouteService:
         reporting: ErrorReporting,
     ) -> None:
         """Apply reloaded cluster options."""
-        before, self._options, self._layers = self._options, options, layers
-        change = diff_routes(old=before, new=options, peers=self.mesh.peers)
-        self.dialer.reload(options, layers=layers, reporting=reporting, removed=change.removed)
+        settings = RouteSettings(options=options, layers=layers, reporting=reporting)
+        change = diff_routes(old=self._settings.options, new=settings.options, peers=self.mesh.peers)
+        self._settings = settings
+        self.dialer.reload(settings, removed=change.removed)
         for peer in self.mesh.peers:
             if peer.url in change.removed:
                 self._log.info(f"Removed route nats://{parse_route_url(peer.url).address}")
         self._apply([*change.drops, *self.mesh.reload(local, pool_config)])
-        self._transport.set_compression([peer.cid for peer in self.mesh.peers], options.compression)
+        self._transport.set_compression([peer.cid for peer in self.mesh.peers], settings.options.compression)
         for peer in change.recheck:
             self._nursery.start_soon(self._reauthenticate, peer)
         self.dialer.add_routes(self._nursery, change.added)
@@ -195,8 +188,8 @@ class RouteService:
 
     async def _reauthenticate(self, peer: Peer) -> None:
         """Close an inbound route if its credentials are no longer valid."""
-        credentials = Credentials(user=self._options.user, password=self._options.password)
-        if peer.connect is None or self._layers.cert_auth is not None:
+        credentials = Credentials(user=self._settings.options.user, password=self._settings.options.password)
+        if peer.connect is None or self._settings.layers.cert_auth is not None:
             return
         authorized = check_credentials(credentials, peer.connect)
         if isinstance(authorized, CheckPassword):
@@ -208,22 +201,24 @@ class RouteService:
     # Connection setup.
 
     async def _handle_inbound(self, connection: socket.socket, ip: str, port: int) -> None:
-        credentials = Credentials(user=self._options.user, password=self._options.password)
-        timeout_ns = self._options.auth_timeout_ns
+        credentials = Credentials(user=self._settings.options.user, password=self._settings.options.password)
+        timeout_ns = self._settings.options.auth_timeout_ns
         self._handshakes += 1
         try:
             with connection:
                 stream = LayeredStream(trio.socket.from_stdlib_socket(connection))
-                failure = await start_tls(stream, self._layers.accept(), self._layers)
+                failure = await start_tls(stream, self._settings.layers.accept(), self._settings.layers)
                 if failure:
                     self._log.error(f"{ip}:{port} - {failure}")
                     return
                 handshake = InboundHandshake(
-                    self.mesh, expected=credentials, cert_authorized=self._layers.authorize_certificate(stream.tls)
+                    self.mesh,
+                    expected=credentials,
+                    cert_authorized=self._settings.layers.authorize_certificate(stream.tls),
                 )
                 outcome: HandshakeResult = _AUTH_TIMEOUT
                 with trio.move_on_after(HANDSHAKE_TIMEOUT_S if timeout_ns is None else timeout_ns / 1e9):
-                    outcome = await run_handshake(stream, handshake, self._layers)
+                    outcome = await run_handshake(stream, handshake, self._settings.layers)
                 match outcome:
                     case Established():
                         await self._wait_for_outbound_dial(outcome.info.server_id, outcome.key)

@@ -27,7 +27,7 @@ from services.shared.config.options.imports_exports import (
     StreamImport,
 )
 from services.shared.config.options.mappings import MappingDestination, SubjectMapping
-from services.shared.config.schema.rules import INT32_MAX
+from services.shared.config.units import INT32_MAX
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, get_claim, get_objects
 from services.shared.identity.nkeys import KeyKind, is_public

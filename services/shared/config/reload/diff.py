@@ -28,7 +28,6 @@ _GLOBAL_ACCOUNT: Final = "$G"
 _NO_CLUSTER: Final = ClusterOptions(host="")
 _DEFAULT_SYSTEM_ACCOUNT: Final = "$SYS"
 _AUTH_TIMEOUT_DEFAULT_NS: Final = 2 * SECOND
-_TLS_TIMEOUT_DEFAULT_NS: Final = 2 * SECOND
 _REDACTED: Final = "[REDACTED]"
 _CIPHERS: Final = {"chachapoly": "ChaCha20-Poly1305", "aes": "AES-GCM"}
 
@@ -185,8 +184,8 @@ _USER: Final = re.compile(r"//[^/@]*@")
 def _resolver(options: Options) -> str:
     """Return the resolver's type and location, without credentials."""
     operators = options.operators
-    place = _USER.sub("//", operators.url) if operators.directory is None else operators.directory.path
-    return f"{operators.resolver} {place}".strip()
+    location = _USER.sub("//", operators.url) if operators.directory is None else operators.directory.path
+    return f"{operators.resolver} {location}".strip()
 
 
 _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
@@ -431,9 +430,9 @@ def _trusted_proxies(options: Options) -> tuple[str, ...]:
 
 def _proxy_lines(old: tuple[str, ...], new: tuple[str, ...]) -> Iterator[str]:
     for keys, others, change in ((old, new, "removed"), (new, old, "added")):
-        touched = [quote(key) for key in keys if key not in others]
-        if touched:
-            yield f"Reloaded: proxies trusted keys [{' '.join(touched)}] were {change}"
+        changed_keys = [quote(key) for key in keys if key not in others]
+        if changed_keys:
+            yield f"Reloaded: proxies trusted keys [{' '.join(changed_keys)}] were {change}"
 
 
 def _tls_context_options(tls: TlsOptions) -> TlsOptions:

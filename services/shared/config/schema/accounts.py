@@ -14,7 +14,6 @@ from services.shared.config.schema.authorization import parse_users, register_us
 from services.shared.config.schema.mappings import parse_mappings
 from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
-    INT32_MAX,
     Entry,
     SchemaContext,
     as_integer,
@@ -27,6 +26,7 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
 from services.shared.config.syntax.parser import ConfigMap, Value
+from services.shared.config.units import INT32_MAX
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.quote import quote
 

@@ -22,7 +22,6 @@ from services.shared.config.schema.rules import (
     seconds_or_duration,
     string,
     table,
-    unknown_field,
     write_timeout,
 )
 from services.shared.config.syntax.parser import Value
@@ -58,7 +57,7 @@ def _authorization(entry: Entry) -> Fields:
     for name, reason in _NOT_FOR_GATEWAYS:
         if name in {key.lower() for key in block}:
             raise entry.error(f"Gateway authorization does not {reason}")
-    return read_block(block, _AUTHORIZATION_RULES, entry.context, unknown=unknown_field)
+    return read_block(block, _AUTHORIZATION_RULES, entry.context)
 
 
 def _timeout(entry: Entry) -> int:
@@ -84,12 +83,8 @@ def _gateways(entry: Entry) -> tuple[RemoteGatewayOptions, ...]:
 def _remote(entry: Entry, element: Value) -> RemoteGatewayOptions:
     if not isinstance(element.data, dict):
         raise OptionError(f"Expected gateway entry to be a map, got {go_type(element.data)}", at=element.at)
-    fields = read_block(element.data, _REMOTE_RULES, entry.context, unknown=_unknown_in_remote)
+    fields = read_block(element.data, _REMOTE_RULES, entry.context)
     return apply_fields(RemoteGatewayOptions(), fields)
-
-
-def _unknown_in_remote(entry: Entry) -> None:
-    unknown_field(entry)
 
 
 def _url(entry: Entry) -> tuple[str, ...]:

@@ -19,7 +19,7 @@ from services.shared.config.schema.rules import (
     table,
 )
 
-CACHED_MAX: Final = 1000
+DEFAULT_CACHE_LIMIT: Final = 1000
 
 
 def parse_full_resolver(entry: Entry) -> ResolverDirectory:
@@ -27,7 +27,9 @@ def parse_full_resolver(entry: Entry) -> ResolverDirectory:
 
 
 def parse_cache_resolver(entry: Entry) -> ResolverDirectory:
-    return _directory(entry, ResolverDirectory(path="", limit=CACHED_MAX, is_cache=True, may_delete=True), _CACHE)
+    return _directory(
+        entry, ResolverDirectory(path="", limit=DEFAULT_CACHE_LIMIT, is_cache=True, may_delete=True), _CACHE
+    )
 
 
 def _directory(entry: Entry, default: ResolverDirectory, rules: Table) -> ResolverDirectory:

@@ -14,11 +14,10 @@ from services.shared.config.errors import Diagnostics, OptionError, Position
 from services.shared.config.nested_fields import Fields
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import ConfigMap, Data, Date, Value
-from services.shared.config.units import SECOND, DurationError, format_float, parse_duration_ns
+from services.shared.config.units import INT32_MAX, SECOND, DurationError, format_float, parse_duration_ns
 from services.shared.config.urls.host_port import split_host_port
 from services.shared.wire.quote import quote
 
-INT32_MAX: Final = 2**31 - 1
 _PORT = re.compile(r"[+-]?[0-9]{1,18}")
 _MULTIPLE_FIELDS: Final = "*"
 _WRITE_TIMEOUTS: Final = ("default", "close", "retry")
