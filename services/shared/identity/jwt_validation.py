@@ -139,7 +139,7 @@ def verify_jwt(token: str, kind: str) -> Claims:
 def decode_unverified(token: str) -> dict[str, Any]:
     """Return a JWT's claims in nats-server's display order, without checking the signature."""
     payload = _decode_segment(token.replace("\r", "").replace("\n", "").split(".")[1])
-    nats = payload.get("nats") or {}
+    nats = get_claim(payload, "nats", dict)
     if nats.get("type") == "account":
         nats = {"limits": {}, "default_permissions": {}, "authorization": {}} | nats
     return _in_order(payload, _SHARED_ORDER) | {"nats": _in_order(nats, _ACCOUNT_ORDER)}

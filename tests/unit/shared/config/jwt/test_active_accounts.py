@@ -86,3 +86,8 @@ def test_account_diff_contains_only_changes() -> None:
     changes = diff_accounts(before, after)
     assert changes == AccountChanges(accounts=(new, other), removed=("removed",))
     assert apply_account_changes(before, changes) == after
+
+
+@pytest.mark.parametrize("nats", ["account", ["account"], 1, True])
+def test_non_object_nats_claim_has_empty_summary(nats) -> None:
+    assert summarize_account(OPERATOR.issue(IMPORTER.public, nats)) == summarize_account("")
