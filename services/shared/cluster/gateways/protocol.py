@@ -17,6 +17,7 @@ from services.shared.cluster.routes.protocol import (
     render,
     render_connect,
 )
+from services.shared.telemetry.redaction import repr_without
 
 GOSSIP: Final = 1
 ALL_INTEREST_STARTS: Final = 2
@@ -73,6 +74,8 @@ class GatewayConnect(Struct, frozen=True, kw_only=True):
     gateway: str
     user: str
     password: str
+
+    __repr__ = repr_without("password")
 
 
 def parse_gateway_info(text: bytes) -> GatewayInfo:

@@ -3,6 +3,7 @@
 import pytest
 from msgspec import Struct
 
+from services.shared.cluster.gateways.protocol import GatewayConnect
 from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.telemetry.redaction import repr_without
 
@@ -28,3 +29,7 @@ def test_misspelled_secret_field_is_an_error():
 
     with pytest.raises(AttributeError, match="no field 'pasword'"):
         repr(Misspelled("app", "s3cret"))
+
+
+def test_gateway_password_is_omitted():
+    assert "s3cret" not in repr(GatewayConnect(gateway="east", user="app", password="s3cret"))
