@@ -6,6 +6,7 @@ attribute order within it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, TypeAlias
@@ -56,7 +57,7 @@ def parse_name(text: str) -> DistinguishedName:
 
 def same_relative_names(one: DistinguishedName, other: DistinguishedName) -> bool:
     """Return whether both names have the same RDNs, in any order."""
-    return len(one) == len(other) and all(name in other for name in one)
+    return Counter(one) == Counter(other)
 
 
 def _read_type(data: bytes, position: int) -> tuple[str, int]:

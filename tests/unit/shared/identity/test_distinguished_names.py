@@ -65,3 +65,16 @@ def _escaped(value: str) -> str:
 def test_escaped_values_round_trip(pairs: list[tuple[str, str]]) -> None:
     text = ",".join(f"{kind}={_escaped(value)}" for kind, value in pairs)
     assert parse_name(text) == tuple(frozenset({pair}) for pair in pairs)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "expected"),
+    [
+        ("CN=a,CN=a", "CN=a,O=b", False),
+        ("CN=a,CN=a,O=b", "CN=a,O=b,O=b", False),
+        ("CN=a,CN=a,O=b", "O=b,CN=a,CN=a", True),
+    ],
+)
+def test_same_relative_names_counts_repeats(one: str, other: str, expected: bool) -> None:
+    assert same_relative_names(parse_name(one), parse_name(other)) is expected
+    assert same_relative_names(parse_name(other), parse_name(one)) is expected
