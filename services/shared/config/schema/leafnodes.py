@@ -56,7 +56,8 @@ def parse_leafnodes(entry: Entry) -> LeafnodesOptions:
 
 
 def _with_default_dial(remote: RemoteOptions, options: LeafnodesOptions) -> RemoteOptions:
-    if remote.dial_timeout_ns == RemoteOptions().dial_timeout_ns:
+    """Apply the block's dial timeout to a remote without a positive one of its own."""
+    if remote.dial_timeout_ns <= 0:
         return replace(remote, dial_timeout_ns=options.dial_timeout_ns)
     return remote
 
@@ -154,7 +155,9 @@ def _remote(element: Value, context: SchemaContext) -> RemoteOptions:
             f"Expected remote leafnode entry to be a map/struct, got {go_type(element.data)}", at=element.at
         )
     errors_before = context.diagnostics.error_count
-    remote = apply_fields(RemoteOptions(), read_block(element.data, _REMOTE_RULES, context, unknown=_unknown_in_remote))
+    remote = apply_fields(
+        RemoteOptions(dial_timeout_ns=0), read_block(element.data, _REMOTE_RULES, context, unknown=_unknown_in_remote)
+    )
     if not remote.urls and context.diagnostics.error_count == errors_before:
         raise OptionError("leafnode remote has no urls", at=element.at)
     if remote.proxy.url and remote.tls is None:

@@ -324,3 +324,10 @@ def test_warnings_do_not_prevent_startup() -> None:
         f'{FILE}:1:0: invalid use of field "ping_interval": ping_interval should be converted to a duration',
     )
     assert load("# nothing").warnings == (f"{FILE}: config has no values or is empty",)
+
+
+@pytest.mark.parametrize(("setting", "seconds"), [('dial_timeout: "1s"', 1), ('dial_timeout: "0s"', 5), ("", 5)])
+def test_remote_dial_timeout_overrides_block(setting: str, seconds: int) -> None:
+    leafnodes = options(f'leafnodes {{remotes: [{{url: "nats://a:1", {setting}}}], dial_timeout: "5s"}}').leafnodes
+    assert leafnodes is not None
+    assert leafnodes.remotes[0].dial_timeout_ns == seconds * SECOND
