@@ -20,9 +20,11 @@ def resume() -> None:
 
 @contextmanager
 def gc_paused() -> Iterator[None]:
-    """Disable the collector while building a large structure."""
+    """Disable the collector while building a large structure, then restore its previous state."""
+    was_enabled = gc.isenabled()
     gc.disable()
     try:
         yield
     finally:
-        gc.enable()
+        if was_enabled:
+            gc.enable()

@@ -18,3 +18,11 @@ def test_resume_freezes_existing_objects() -> None:
     finally:
         gc.unfreeze()
         gc.enable()
+
+
+def test_gc_paused_restores_previous_state() -> None:
+    with garbage.gc_paused():
+        with garbage.gc_paused():
+            assert not gc.isenabled()
+        assert not gc.isenabled()
+    assert gc.isenabled()
