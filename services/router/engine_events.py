@@ -13,7 +13,12 @@ from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.log_messages import format_violation, log_closed
-from services.router.connections.metadata import client_from_accept, encode_pending_metadata, log_prefix_from_metadata
+from services.router.connections.metadata import (
+    client_from_accept,
+    decode_metadata,
+    log_prefix_from_metadata,
+    pending_metadata,
+)
 from services.router.system.client import format_payload
 from services.router.system.events import SystemEvents
 from services.router.system.tracer import Tracer
@@ -193,55 +198,49 @@ class EventDispatcher:
             self._dropped = dropped
 
     def _on_closed(self, event: ConnectionClosed) -> None:
-        cid, account, reason, detail, raw_metadata = (
-            event.cid,
-            event.account,
-            event.reason,
-            event.detail,
-            event.metadata,
-        )
-        if any(servers.on_closed(cid, reason, detail) for servers in self.servers):
+        if any(peers.on_closed(event.cid, event.reason, event.detail) for peers in self.servers):
             return
         if self.leafnodes is not None:
-            client_info = self.leafnodes.client_info(cid)
-            if (metadata := self.leafnodes.on_closed(cid, reason, detail)) is not None:
-                closed = ClosedConnection(
-                    cid=cid,
-                    account=account,
-                    reason=reason,
-                    stopped_ns=time.time_ns(),
-                    metadata=metadata,
-                    final_stats=event.stats,
-                    subscriptions=event.subscriptions,
-                )
-                self._ring.add(closed)
+            client_info = self.leafnodes.client_info(event.cid)
+            if (metadata := self.leafnodes.on_closed(event.cid, event.reason, event.detail)) is not None:
+                closed = self._record_closed(event, account=event.account, metadata=metadata)
                 if client_info is not None:
                     self._events.leafnode_disconnected(client_info, closed)
                 return
+        self._on_client_closed(event)
+
+    def _on_client_closed(self, event: ConnectionClosed) -> None:
+        cid = event.cid
         client = self._connect_handler.remove(cid)
         if client is None and event.accepted:
             client = client_from_accept(cid, event.accepted)
-        prefix = client.log_prefix if client is not None else ""
-        if raw_metadata:
-            metadata = json.loads(raw_metadata)
-            self._counts.decrement(metadata["account"])
+        prefix, closed = "", None
+        if event.metadata:
+            metadata = decode_metadata(event.metadata)
+            self._counts.decrement(metadata.account)
             prefix = log_prefix_from_metadata(cid, metadata)
+            closed = self._record_closed(event, account=event.account, metadata=event.metadata)
+        elif client is not None:
+            prefix = client.log_prefix
+            closed = self._record_closed(event, account=None, metadata=pending_metadata(client).encode())
         if prefix and self._log.trace_enabled:
             self._cache_prefix(cid, prefix)
-        log_closed(self._log, cid=cid, raw_metadata=raw_metadata, client=client, reason=reason, detail=detail)
-        text = raw_metadata or (encode_pending_metadata(client) if client is not None else b"")
-        if text:
-            closed = ClosedConnection(
-                cid=cid,
-                account=account if raw_metadata else None,
-                reason=reason,
-                stopped_ns=time.time_ns(),
-                metadata=text,
-                final_stats=event.stats,
-                subscriptions=event.subscriptions,
-            )
-            self._ring.add(closed)
+        log_closed(self._log, prefix=prefix or f"cid:{cid}", reason=event.reason, detail=event.detail)
+        if closed is not None:
             self._events.client_disconnected(closed)
+
+    def _record_closed(self, event: ConnectionClosed, *, account: int | None, metadata: bytes) -> ClosedConnection:
+        closed = ClosedConnection(
+            cid=event.cid,
+            account=account,
+            reason=event.reason,
+            stopped_ns=time.time_ns(),
+            metadata=metadata,
+            final_stats=event.stats,
+            subscriptions=event.subscriptions,
+        )
+        self._ring.add(closed)
+        return closed
 
     def _check_info(self, cid: int, text: bytes) -> None:
         """Close the connection if a client's INFO is not valid JSON; otherwise ignore it."""
@@ -267,7 +266,7 @@ class EventDispatcher:
             return self._prefixes.get(cid, f"cid:{cid}")
         raw_metadata, accept_info = views[0].metadata, views[0].accept_info
         if raw_metadata:
-            return log_prefix_from_metadata(cid, json.loads(raw_metadata))
+            return log_prefix_from_metadata(cid, decode_metadata(raw_metadata))
         return client_from_accept(cid, accept_info).log_prefix if accept_info else f"cid:{cid}"
 
     def _cache_prefix(self, cid: int, prefix: str) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 import os
 import random
 import socket
@@ -27,6 +26,7 @@ from services.router.config.compiler import (
 )
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.connect_handler import RouterConfig
+from services.router.connections.metadata import decode_metadata
 from services.router.engine_events import EventDispatcher, dispatch_pending, run_dispatcher
 from services.router.lifecycle.lame_duck import update_info
 from services.router.lifecycle.reload import Reloader
@@ -160,7 +160,7 @@ class Router:
 
     def _on_leafnode_connected(self, peer: LeafPeer) -> None:
         """Queue the connect event. Flush it now for a solicited connection, which produces no engine event."""
-        from services.router.system.client_details import describe_leafnode
+        from services.router.leafnodes.client_details import describe_leafnode
 
         self.system.events.leafnode_connected(describe_leafnode(peer), solicited=peer.solicited)
         if peer.solicited:
@@ -516,7 +516,7 @@ class Router:
         self.listeners.refresh()
         for view in self.engine.views.connections():
             if view.metadata:
-                info = update_info(json.loads(view.metadata), cid=view.cid, config=self.connect_handler.config)
+                info = update_info(decode_metadata(view.metadata), cid=view.cid, config=self.connect_handler.config)
                 if info is not None:
                     self.engine.send_info([view.cid], info)
 

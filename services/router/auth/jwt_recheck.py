@@ -10,8 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from msgspec import Struct
 
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, ListenerKind
@@ -24,16 +23,30 @@ from services.router.auth.jwt_validation import (
 )
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
 from services.router.auth.result import Authorized, UserIdentity
+from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 
-def recheck_jwt_user(
-    metadata: Mapping[str, Any], *, before: AuthDirectory, after: AuthDirectory, now_ns: int
-) -> RecheckResult:
+class JwtSession(Struct, frozen=True, kw_only=True):
+    """How a connected JWT user authenticated. `subject` is the user's public key and `issuer` the signing key."""
+
+    jwt: str
+    subject: str
+    issuer: str
+    account: str
+    remote_ip: str
+    listener: ListenerKind
+    connection_type: ConnectionType
+    proxy_key: str
+
+    __repr__ = repr_without("jwt")
+
+
+def recheck_jwt_user(session: JwtSession, *, before: AuthDirectory, after: AuthDirectory, now_ns: int) -> RecheckResult:
     """Decide whether to keep, update or close a connection under the new directory."""
-    name, proxy = metadata["account"], metadata.get("proxy", "")
-    identity = UserIdentity(jwt_subject=metadata["username"])
+    name, proxy = session.account, session.proxy_key
+    identity = UserIdentity(jwt_subject=session.subject)
     if proxy and proxy not in after.trusted_proxies:
         return _violation(identity, CloseReason.PROXY_NOT_TRUSTED)
     old_account, new_account = before.accounts.get(name), after.accounts.get(name)
@@ -41,10 +54,10 @@ def recheck_jwt_user(
         return _violation(identity)
     if old_account == new_account and _server_limits(before) == _server_limits(after):
         return Keep()
-    if _scope_template(old_account, metadata["issuer"]) != _scope_template(new_account, metadata["issuer"]):
+    if _scope_template(old_account, session.issuer) != _scope_template(new_account, session.issuer):
         return Close(err_text=None, close_reason=CloseReason.AUTHENTICATION_FAILURE)
     try:
-        user = validate_user_jwt(metadata["jwt"], directory=after, address=metadata["ip"], now_ns=now_ns)
+        user = validate_user_jwt(session.jwt, directory=after, address=session.remote_ip, now_ns=now_ns)
     except JwtRevokedError:
         text = errors.USER_AUTHENTICATION_REVOKED
         return Close(err_text=text, close_reason=CloseReason.CREDENTIALS_REVOKED, log_text=text)
@@ -60,8 +73,8 @@ def recheck_jwt_user(
             identity=identity,
             user=user,
             limits=effective_limits(new_account, after, user),
-            listener=ListenerKind(metadata["listener"]),
-            connection_type=ConnectionType(metadata["type"]),
+            listener=session.listener,
+            connection_type=session.connection_type,
             proxy_key=proxy,
         )
     )

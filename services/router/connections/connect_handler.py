@@ -6,9 +6,8 @@ engine owns the sockets, and slow checks such as bcrypt are deferred to a callba
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, assert_never
+from typing import TYPE_CHECKING, Final, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -35,9 +34,11 @@ from services.router.connections.info import InfoTemplate
 from services.router.connections.metadata import (
     CONNECTION_TYPES,
     LISTENERS_BY_ID,
+    ConnectionMetadata,
     PendingClient,
     client_from_accept,
     client_from_metadata,
+    decode_metadata,
     encode_anonymous_fields,
     encode_metadata,
     log_prefix_from_metadata,
@@ -223,12 +224,12 @@ class ConnectHandler:
         `arrival` is set for the first CONNECT on a connection the engine accepted.
         """
         client = client_from_accept(cid, arrival) if arrival is not None else self._pending.get(cid)
-        metadata: dict[str, Any] | None = None
+        metadata: ConnectionMetadata | None = None
         if client is None:
             views = self._engine.views.connections([cid])
             if not views:
                 return  # already closed
-            metadata = json.loads(views[0].metadata)
+            metadata = decode_metadata(views[0].metadata)
             client = client_from_metadata(cid, metadata)
         if not arguments:
             result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
@@ -261,7 +262,7 @@ class ConnectHandler:
         client: PendingClient,
         connect_options: ConnectOptions,
         result: AuthResult,
-        metadata: dict[str, Any] | None,
+        metadata: ConnectionMetadata | None,
     ) -> None:
         """Complete a deferred CONNECT unless the connection has since closed."""
         if client.cid in self._pending:
@@ -272,11 +273,11 @@ class ConnectHandler:
         client: PendingClient,
         connect_options: ConnectOptions,
         result: AuthResult,
-        metadata: dict[str, Any] | None,
+        metadata: ConnectionMetadata | None,
     ) -> None:
         if isinstance(result, Authorized):
             others = self._counts.count(result.account.name)
-            if metadata is not None and metadata["account"] == result.account.name:
+            if metadata is not None and metadata.account == result.account.name:
                 others -= 1
             result = check_connection_limit(result, connections=others) or result
         match result:
@@ -309,13 +310,13 @@ class ConnectHandler:
         client: PendingClient,
         connect_options: ConnectOptions,
         authorized: Authorized,
-        metadata: dict[str, Any] | None,
+        metadata: ConnectionMetadata | None,
     ) -> None:
         if authorized.warning:
             self._log.warn(authorized.warning)
         handover = self._build_handover(client, connect_options, authorized)
         if metadata is not None:
-            self._counts.decrement(metadata["account"])
+            self._counts.decrement(metadata.account)
         self._counts.increment(authorized.account.name)
         if client.certificate is None:
             self._pending.pop(client.cid, None)
@@ -326,7 +327,7 @@ class ConnectHandler:
         if self.expiries is not None:
             self.expiries.schedule(client.cid, authorized)
         self._engine.readmit(handover)
-        self.on_authorized(handover, authorized.account.name, "" if metadata is None else metadata["account"])
+        self.on_authorized(handover, authorized.account.name, "" if metadata is None else metadata.account)
 
     def _build_handover(
         self, client: PendingClient, connect_options: ConnectOptions, authorized: Authorized

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
-from services.router.connections.metadata import PendingClient, log_prefix_from_metadata
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
@@ -13,19 +10,10 @@ _SLOW = (CloseReason.SLOW_CONSUMER_PENDING_BYTES, CloseReason.SLOW_CONSUMER_WRIT
 _QUIET = (CloseReason.CLIENT_CLOSED, CloseReason.READ_ERROR, CloseReason.WRITE_ERROR)
 
 
-def log_closed(
-    log: Logger, *, cid: int, raw_metadata: bytes, client: PendingClient | None, reason: CloseReason, detail: str
-) -> None:
+def log_closed(log: Logger, *, prefix: str, reason: CloseReason, detail: str) -> None:
     """Log the close at debug level, and any error detail at a level that depends on the reason."""
     if not detail and not log.debug_enabled:
         return
-    prefix = (
-        log_prefix_from_metadata(cid, json.loads(raw_metadata))
-        if raw_metadata
-        else client.log_prefix
-        if client
-        else f"cid:{cid}"
-    )
     if detail:
         if reason is CloseReason.WRITE_ERROR:
             detail = f"Error flushing: {detail}"

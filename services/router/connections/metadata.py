@@ -6,19 +6,20 @@ JSON. An idle connection therefore needs no Python object.
 
 from __future__ import annotations
 
-import json
-from typing import Any, Final
+from typing import Final
 
-from msgspec import Struct
+import msgspec
+from msgspec import Struct, field
 from msgspec.structs import replace
 
 from services.router.auth.authenticate import AuthContext
 from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
-from services.router.auth.directory import ConnectionType, ListenerKind
+from services.router.auth.directory import ConnectionType, ListenerKind, UserKind
 from services.router.auth.result import Authorized, claimed_identity, client_label
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.handover import AcceptInfo
 from services.shared.identity.certificates import PeerCertificate
+from services.shared.telemetry.redaction import repr_without
 
 CONNECTION_TYPES: Final = {
     ListenerKind.CLIENT: ConnectionType.STANDARD,
@@ -26,6 +27,86 @@ CONNECTION_TYPES: Final = {
 }
 LISTENERS_BY_ID: Final = (ListenerKind.CLIENT, ListenerKind.WEBSOCKET)
 """Listener kinds, indexed by the engine's listener number."""
+
+
+class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What the router records about a connection. `started_ns` is wall-clock time.
+
+    The engine writes the same JSON keys when it accepts an anonymous CONNECT itself.
+    """
+
+    ip: str
+    port: int
+    started_ns: int = field(name="start")
+    listener: ListenerKind = ListenerKind.LEAF
+    connection_type: ConnectionType = field(name="type")
+    account: str = ""
+    """Empty if the connection was never bound to an account."""
+    protocol: int = field(name="proto", default=0)
+    nonce: str = ""
+    name: str = ""
+    lang: str = ""
+    version: str = ""
+    user: str = ""
+    """`UserIdentity.user_id`, for monitoring and events."""
+    identity: str = ""
+    """`UserIdentity.label`, for the log prefix."""
+    user_kind: UserKind | None = field(name="kind", default=None)
+    username: str = ""
+    """`User.name`, by which a reload finds the user again."""
+    proxy_key: str = field(name="proxy", default="")
+    tls_version: str = ""
+    tls_cipher: str = ""
+    tls_first: bool = False
+    flags: str = ""
+    """The initials of the enabled CONNECT flags, so that a second CONNECT can be merged over them."""
+
+    # Set only for JWT users.
+    jwt: str = ""
+    bearer: bool = False
+    issuer: str = ""
+    jwt_name: str = field(name="user_name", default="")
+    tags: tuple[str, ...] = ()
+    account_name: str = ""
+    max_payload_bytes: int | None = field(name="payload_max", default=None)
+
+    __repr__ = repr_without("jwt")
+
+    @property
+    def public_jwt(self) -> str:
+        """The user JWT, unless it is a bearer token, which is as sensitive as a password."""
+        return "" if self.bearer else self.jwt
+
+    def encode(self) -> bytes:
+        return msgspec.json.encode(self)
+
+    def with_authorization(self, authorized: Authorized) -> ConnectionMetadata:
+        """Return a copy bound to the account and user of `authorized`."""
+        user = authorized.user
+        metadata = replace(
+            self,
+            account=authorized.account.name,
+            user=authorized.identity.user_id,
+            identity=authorized.identity.label,
+            user_kind=user.kind if user else None,
+            username=user.name if user else "",
+            proxy_key=authorized.proxy_key,
+        )
+        if user is None or user.credentials is None:
+            return metadata
+        return replace(
+            metadata,
+            jwt=user.credentials.jwt,
+            bearer=user.credentials.bearer,
+            issuer=user.credentials.issuer,
+            jwt_name=user.credentials.name,
+            tags=user.credentials.tags,
+            account_name=authorized.account.label,
+            max_payload_bytes=authorized.limits.max_payload_bytes,
+        )
+
+
+decode_metadata: Final = msgspec.json.Decoder(ConnectionMetadata).decode
 
 
 class PendingClient(Struct, frozen=True, kw_only=True):
@@ -103,93 +184,46 @@ def with_cookies(connect_options: ConnectOptions, cookies: CookieCredentials) ->
 
 def encode_metadata(client: PendingClient, connect_options: ConnectOptions, authorized: Authorized) -> bytes:
     """Encode the metadata of an authenticated connection. Passwords, auth tokens and signatures are excluded."""
-    user = authorized.user
-    metadata: dict[str, Any] = {
-        "ip": client.ip,
-        "port": client.port,
-        "start": client.started_ns,
-        "listener": client.listener.value,
-        "type": client.connection_type.value,
-        "account": authorized.account.name,
-        "proto": connect_options.protocol,
-    }
-    optional: dict[str, Any] = {
-        "nonce": client.nonce.decode(),
-        "name": connect_options.name,
-        "lang": connect_options.lang,
-        "version": connect_options.version,
-        "user": authorized.identity.user_id,
-        "identity": authorized.identity.label,
-        "kind": user.kind.value if user else "",
-        "username": user.name if user else "",
-        "proxy": authorized.proxy_key,
-        "tls_version": client.tls_version,
-        "tls_cipher": client.tls_cipher,
-        "tls_first": client.tls_first,
-        # Keep the enabled flags so that a second CONNECT can be merged over them.
-        "flags": "".join(
-            flag
-            for flag, enabled in (
-                ("v", connect_options.verbose),
-                ("p", connect_options.pedantic),
-                ("e", connect_options.echo),
-                ("h", connect_options.headers),
-                ("n", connect_options.no_responders),
-            )
-            if enabled
-        ),
-    }
-    metadata.update((name, value) for name, value in optional.items() if value)
-    if user is not None and user.credentials is not None:
-        metadata |= jwt_metadata(authorized)
-    return _encode(metadata).encode()
+    flags = (
+        ("v", connect_options.verbose),
+        ("p", connect_options.pedantic),
+        ("e", connect_options.echo),
+        ("h", connect_options.headers),
+        ("n", connect_options.no_responders),
+    )
+    metadata = replace(
+        _base_metadata(client, connect_options),
+        protocol=connect_options.protocol,
+        nonce=client.nonce.decode(),
+        flags="".join(flag for flag, enabled in flags if enabled),
+    )
+    return metadata.with_authorization(authorized).encode()
 
 
-def jwt_metadata(authorized: Authorized) -> dict[str, Any]:
-    """Return a JWT user's extra metadata. Bearer JWTs are flagged because they are as sensitive as passwords."""
-    user = authorized.user
-    if user is None or user.credentials is None:
-        return {}
-    credentials = user.credentials
-    return {
-        "jwt": credentials.jwt,
-        "bearer": credentials.bearer,
-        "issuer": credentials.issuer,
-        "user_name": credentials.name,
-        "tags": list(credentials.tags),
-        "account_name": authorized.account.label,
-        "payload_max": authorized.limits.max_payload_bytes,
-    }
-
-
-def pending_metadata(client: PendingClient) -> dict[str, Any]:
+def pending_metadata(client: PendingClient) -> ConnectionMetadata:
     """Return the transport details and claimed identity of a connection that never authenticated."""
-    connect_options = client.connect_options
-    metadata: dict[str, Any] = {
-        "ip": client.ip,
-        "port": client.port,
-        "start": client.started_ns,
-        "listener": client.listener.value,
-        "type": client.connection_type.value,
-    }
-    optional: dict[str, Any] = {
-        "name": connect_options.name,
-        "lang": connect_options.lang,
-        "version": connect_options.version,
-        "user": claimed_identity(connect_options).user_id,
-        "account": client.account,
-        "proxy": client.proxy_key,
-        "tls_version": client.tls_version,
-        "tls_cipher": client.tls_cipher,
-        "tls_first": client.tls_first,
-    }
-    metadata.update((name, value) for name, value in optional.items() if value)
-    return metadata
+    return replace(
+        _base_metadata(client, client.connect_options),
+        user=claimed_identity(client.connect_options).user_id,
+        account=client.account,
+        proxy_key=client.proxy_key,
+    )
 
 
-def encode_pending_metadata(client: PendingClient) -> bytes:
-    """Encode `pending_metadata` as JSON."""
-    return _encode(pending_metadata(client)).encode()
+def _base_metadata(client: PendingClient, connect_options: ConnectOptions) -> ConnectionMetadata:
+    return ConnectionMetadata(
+        ip=client.ip,
+        port=client.port,
+        started_ns=client.started_ns,
+        listener=client.listener,
+        connection_type=client.connection_type,
+        name=connect_options.name,
+        lang=connect_options.lang,
+        version=connect_options.version,
+        tls_version=client.tls_version,
+        tls_cipher=client.tls_cipher,
+        tls_first=client.tls_first,
+    )
 
 
 def encode_anonymous_fields(authorized: Authorized) -> bytes:
@@ -199,61 +233,45 @@ def encode_anonymous_fields(authorized: Authorized) -> bytes:
         "type": authorized.connection_type.value,
         "account": authorized.account.name,
     }
-    return _encode(values).encode()[1:-1]
+    return msgspec.json.encode(values)[1:-1]
 
 
-def update_metadata(metadata: dict[str, Any], authorized: Authorized) -> bytes:
-    """Re-encode metadata after a reload changed the connection's user or limits."""
-    user = authorized.user
-    changed = metadata | {
-        "account": authorized.account.name,
-        "user": authorized.identity.user_id,
-        "identity": authorized.identity.label,
-        "kind": user.kind.value if user else "",
-        "username": user.name if user else "",
-    }
-    return _encode(changed | jwt_metadata(authorized)).encode()
-
-
-_encode = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
-
-
-def client_from_metadata(cid: int, metadata: dict[str, Any]) -> PendingClient:
+def client_from_metadata(cid: int, metadata: ConnectionMetadata) -> PendingClient:
     """Rebuild a client's pending state from its metadata, without certificate or credentials."""
-    flags = metadata.get("flags", "")
+    flags = metadata.flags
     return PendingClient(
         cid=cid,
-        listener=ListenerKind(metadata["listener"]),
-        connection_type=ConnectionType(metadata["type"]),
-        ip=metadata["ip"],
-        port=metadata["port"],
-        nonce=metadata.get("nonce", "").encode(),
-        started_ns=metadata["start"],
-        tls_version=metadata.get("tls_version", ""),
-        tls_cipher=metadata.get("tls_cipher", ""),
-        tls_first=metadata.get("tls_first", False),
-        proxy_key=metadata.get("proxy", ""),
+        listener=metadata.listener,
+        connection_type=metadata.connection_type,
+        ip=metadata.ip,
+        port=metadata.port,
+        nonce=metadata.nonce.encode(),
+        started_ns=metadata.started_ns,
+        tls_version=metadata.tls_version,
+        tls_cipher=metadata.tls_cipher,
+        tls_first=metadata.tls_first,
+        proxy_key=metadata.proxy_key,
         connect_options=ConnectOptions(
             verbose="v" in flags,
             pedantic="p" in flags,
             echo="e" in flags,
             headers="h" in flags,
             no_responders="n" in flags,
-            protocol=metadata["proto"],
-            name=metadata.get("name", ""),
-            lang=metadata.get("lang", ""),
-            version=metadata.get("version", ""),
+            protocol=metadata.protocol,
+            name=metadata.name,
+            lang=metadata.lang,
+            version=metadata.version,
         ),
     )
 
 
-def log_prefix_from_metadata(cid: int, metadata: dict[str, Any]) -> str:
+def log_prefix_from_metadata(cid: int, metadata: ConnectionMetadata) -> str:
     """Format an authenticated connection's log prefix, including its client name and identity."""
-    websocket = metadata["listener"] == ListenerKind.WEBSOCKET.value
-    prefix = log_prefix(ip=metadata["ip"], port=metadata["port"], cid=cid, websocket=websocket)
-    label = client_label(metadata.get("version", ""), metadata.get("lang", ""), metadata.get("name", ""))
+    websocket = metadata.listener is ListenerKind.WEBSOCKET
+    prefix = log_prefix(ip=metadata.ip, port=metadata.port, cid=cid, websocket=websocket)
+    label = client_label(metadata.version, metadata.lang, metadata.name)
     if label:
         prefix += f' - "{label}"'
-    if metadata.get("identity"):
-        prefix += f' - "{metadata["account"]}/{metadata["identity"]}"'
+    if metadata.identity:
+        prefix += f' - "{metadata.account}/{metadata.identity}"'
     return prefix

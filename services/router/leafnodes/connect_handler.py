@@ -6,7 +6,7 @@ The engine owns the socket before and after CONNECT, so this module does no I/O 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, assert_never
+from typing import TYPE_CHECKING, Final, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from services.router.auth.errors import MalformedConnectError
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, AuthResult, AwaitAccount, CheckPassword, Rejected
 from services.router.connections.connect_handler import DeferAuth
+from services.router.connections.metadata import ConnectionMetadata
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions
 from services.router.leafnodes.protocol import (
@@ -88,7 +89,7 @@ class PendingLeaf(Struct, frozen=True, kw_only=True):
         return leaf_prefix(self.ip, self.port, self.cid, websocket=self.transport.websocket)
 
     @property
-    def metadata(self) -> dict[str, Any]:
+    def metadata(self) -> ConnectionMetadata:
         """The metadata that `connz` reports after the connection closes."""
         transport = self.transport
         return build_leaf_metadata(
@@ -200,18 +201,19 @@ class LeafConnectHandler:
         if user is None or user.credentials is None or peer is None:
             return recheck(authorized, self.directory)
         # Lazy import: only needed in operator mode.
-        from services.router.auth.jwt_recheck import recheck_jwt_user
+        from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
 
-        metadata = {
-            "account": user.account,
-            "username": user.name,
-            "issuer": user.credentials.issuer,
-            "ip": peer.ip,
-            "jwt": user.credentials.jwt,
-            "listener": authorized.listener.value,
-            "type": authorized.connection_type.value,
-        }
-        return recheck_jwt_user(metadata, before=before, after=self.directory, now_ns=self.wall_ns())
+        session = JwtSession(
+            jwt=user.credentials.jwt,
+            subject=user.name,
+            issuer=user.credentials.issuer,
+            account=user.account,
+            remote_ip=peer.ip,
+            listener=authorized.listener,
+            connection_type=authorized.connection_type,
+            proxy_key="",
+        )
+        return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self.wall_ns())
 
     def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
         """Return whether an anonymous leafnode is bound to an account that is no longer the default."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
-from typing import Any, Protocol
+from typing import Protocol
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.auth.directory import ConnectionType
+from services.router.connections.metadata import ConnectionMetadata
 
 
 class LeafPeer(Struct, frozen=True, kw_only=True):
@@ -46,32 +47,29 @@ class LeafPeer(Struct, frozen=True, kw_only=True):
         return self.name or self.server_id
 
     @property
-    def metadata(self) -> dict[str, Any]:
+    def metadata(self) -> ConnectionMetadata:
         """Metadata for `connz`, in the same format as for clients. A hub's name and version are omitted."""
-        metadata: dict[str, Any] = build_leaf_metadata(
+        metadata = build_leaf_metadata(
             ip=self.ip, port=self.port, started_ns=self.started_ns, websocket=self.websocket, tls=self.tls
         )
-        optional = {
-            "name": "" if self.solicited else self.name,
-            "version": "" if self.solicited else self.version,
-            "user": self.user,
-        }
-        return metadata | {"account": self.account} | {name: value for name, value in optional.items() if value}
+        return replace(
+            metadata,
+            account=self.account,
+            name="" if self.solicited else self.name,
+            version="" if self.solicited else self.version,
+            user=self.user,
+        )
 
 
 def build_leaf_metadata(
     *, ip: str, port: int, started_ns: int, websocket: bool, tls: tuple[str, str]
-) -> dict[str, Any]:
+) -> ConnectionMetadata:
     """Build the metadata common to all leafnode connections."""
     kind = ConnectionType.LEAFNODE_WS if websocket else ConnectionType.LEAFNODE
     version, suite = tls
-    metadata: dict[str, Any] = {"ip": ip, "port": port, "start": started_ns, "type": kind.value}
-    return metadata | ({"tls_version": version, "tls_cipher": suite} if version else {})
-
-
-def encode_leaf_metadata(metadata: dict[str, Any]) -> bytes:
-    """Encode metadata as JSON for the closed connection ring."""
-    return json.dumps(metadata, ensure_ascii=False, separators=(",", ":")).encode()
+    return ConnectionMetadata(
+        ip=ip, port=port, started_ns=started_ns, connection_type=kind, tls_version=version, tls_cipher=suite
+    )
 
 
 class TlsSessionInfo(Protocol):

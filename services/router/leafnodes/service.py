@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.leafnodes.acceptor import LeafAcceptor, LeafListenerConfig
+from services.router.leafnodes.client_details import describe_leafnode, describe_pending_leafnode
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.connector import HubConnection, RemoteConnector
 from services.router.leafnodes.credentials import Secret, build_credentials
@@ -21,9 +22,8 @@ from services.router.leafnodes.protocol import (
     encode_info_update,
     parse_hub_info,
 )
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls, encode_leaf_metadata
+from services.router.leafnodes.registry import LeafPeer, LeafRegistry, describe_tls
 from services.router.listeners.accept import accept_loop
-from services.router.system.client_details import describe_leafnode, describe_pending_leafnode
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.routes.backoff import ErrorReporting
 from services.shared.cluster.routes.protocol import MalformedLineError
@@ -307,7 +307,7 @@ class LeafnodeService:
             closed.set()
         remote = f" - Remote: {peer.remote_name}" if peer is not None and peer.remote_name else ""
         self._log.info(f"{known.log_prefix} - Leafnode connection closed: {reason.text}{remote}")
-        return encode_leaf_metadata(known.metadata)
+        return known.metadata.encode()
 
     def log_prefix(self, cid: int) -> str:
         """Return the log prefix, or an empty string if `cid` is not a leafnode connection."""

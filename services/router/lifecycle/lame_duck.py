@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
-from services.router.auth.directory import ListenerKind
 from services.router.connections.connect_handler import RouterConfig
+from services.router.connections.metadata import ConnectionMetadata
 
 PAUSE_MAX_NS: Final = 1_000_000_000
 WINDOW_MIN_NS: Final = 1_000_000_000
@@ -18,22 +17,23 @@ def eviction_pause_ns(*, clients: int, window_ns: int) -> int:
     return min(window_ns // max(clients, 1), PAUSE_MAX_NS)
 
 
-def lame_duck_info(metadata: Mapping[str, Any], *, cid: int, config: RouterConfig) -> bytes | None:
+def lame_duck_info(metadata: ConnectionMetadata, *, cid: int, config: RouterConfig) -> bytes | None:
     """Encode the INFO with `ldm` set, or return None if the client does not support asynchronous INFO."""
     return update_info(metadata, cid=cid, config=config, lame_duck=True)
 
 
 def update_info(
-    metadata: Mapping[str, Any], *, cid: int, config: RouterConfig, lame_duck: bool = False
+    metadata: ConnectionMetadata, *, cid: int, config: RouterConfig, lame_duck: bool = False
 ) -> bytes | None:
     """Encode an INFO update, or return None if the client does not support asynchronous INFO."""
-    if metadata.get("proto", 0) < 1:
+    if metadata.protocol < 1:
         return None
-    account = config.directory.accounts.get(metadata["account"])
+    account = config.directory.accounts.get(metadata.account)
     limit = config.directory.max_payload_bytes
     if account is not None and 0 <= account.max_payload_bytes < limit:
         limit = account.max_payload_bytes
-    limit = min(limit, metadata.get("payload_max", limit))
-    return config.templates[ListenerKind(metadata["listener"])].update(
-        client_id=cid, client_ip=metadata["ip"], max_payload_bytes=limit, lame_duck=lame_duck
+    if metadata.max_payload_bytes is not None:
+        limit = min(limit, metadata.max_payload_bytes)
+    return config.templates[metadata.listener].update(
+        client_id=cid, client_ip=metadata.ip, max_payload_bytes=limit, lame_duck=lame_duck
     )

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Sequence
-from typing import Any, assert_never
+from typing import assert_never
 
 from msgspec.structs import replace
 
 from services.router.accounts.imports import NO_IMPORTS, install_imports
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.authenticate import effective_limits
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, User, UserKind
+from services.router.auth.directory import AuthDirectory, ListenerKind, User, UserKind
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, UserIdentity
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
-from services.router.connections.metadata import client_from_metadata, log_prefix_from_metadata, update_metadata
+from services.router.connections.metadata import (
+    ConnectionMetadata,
+    client_from_metadata,
+    decode_metadata,
+    log_prefix_from_metadata,
+)
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.limits import payload_limit, subscription_limit
@@ -80,14 +84,24 @@ class Reloader:
 
     def _recheck(self, view: ConnectionView, *, before: AuthDirectory, after: AuthDirectory) -> bool:
         """Reauthorize one connection. Return False if it was closed."""
-        metadata = json.loads(view.metadata)
-        if metadata.get("kind") == UserKind.JWT.value:
+        metadata = decode_metadata(view.metadata)
+        if metadata.user_kind is UserKind.JWT:
             # Lazy import: only needed in operator mode.
-            from services.router.auth.jwt_recheck import recheck_jwt_user
+            from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
 
-            jwt_outcome = recheck_jwt_user(metadata, before=before, after=after, now_ns=self._connect_handler.wall_ns())
+            session = JwtSession(
+                jwt=metadata.jwt,
+                subject=metadata.username,
+                issuer=metadata.issuer,
+                account=metadata.account,
+                remote_ip=metadata.ip,
+                listener=metadata.listener,
+                connection_type=metadata.connection_type,
+                proxy_key=metadata.proxy_key,
+            )
+            jwt_outcome = recheck_jwt_user(session, before=before, after=after, now_ns=self._connect_handler.wall_ns())
             if not isinstance(jwt_outcome, Close):
-                self._update_client_info(view.cid, metadata, account=metadata["account"], user=metadata["username"])
+                self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.username)
             return self._apply_outcome(view, metadata, jwt_outcome)
         authorized = _restore_authorization(metadata, before)
         if authorized is None:
@@ -99,7 +113,7 @@ class Reloader:
             self._update_client_info(view.cid, metadata, account=current.account.name, user=current.identity.user_id)
         return self._apply_outcome(view, metadata, outcome)
 
-    def _apply_outcome(self, view: ConnectionView, metadata: dict[str, Any], outcome: RecheckResult) -> bool:
+    def _apply_outcome(self, view: ConnectionView, metadata: ConnectionMetadata, outcome: RecheckResult) -> bool:
         """Apply a recheck result. Return False if the connection was closed."""
         match outcome:
             case Keep():
@@ -117,7 +131,7 @@ class Reloader:
             case _:
                 assert_never(outcome)
 
-    def _update_client_info(self, cid: int, metadata: dict[str, Any], *, account: str, user: str) -> None:
+    def _update_client_info(self, cid: int, metadata: ConnectionMetadata, *, account: str, user: str) -> None:
         """Set or clear the client info shared with service imports."""
         shared = [
             config.imports.get(account, NO_IMPORTS).shares for config in (self._before, self._connect_handler.config)
@@ -130,17 +144,17 @@ class Reloader:
                 ),
             )
 
-    def _update_authorization(self, cid: int, metadata: dict[str, Any], authorized: Authorized) -> None:
+    def _update_authorization(self, cid: int, metadata: ConnectionMetadata, authorized: Authorized) -> None:
         self._engine.set_limits(
             cid,
             payload_max=payload_limit(authorized.limits.max_payload_bytes),
             subs_max=subscription_limit(authorized.limits.max_subscriptions),
         )
-        self._engine.set_metadata(cid, update_metadata(metadata, authorized))
+        self._engine.set_metadata(cid, metadata.with_authorization(authorized).encode())
         if self._connect_handler.expiries is not None:
             self._connect_handler.expiries.schedule(cid, authorized)
         for removed in self._engine.set_permissions(cid, self._permission_cache.get(authorized.permissions)):
-            user = metadata.get("user", "")
+            user = metadata.user
             self._log.info(
                 f'{log_prefix_from_metadata(cid, metadata)} - Removed sub {removed} for User "{user}" - not authorized'
             )
@@ -154,21 +168,21 @@ class Reloader:
         self._log.info(f"Closed {surplus} connections to fall within max_connections")
 
 
-def _restore_authorization(metadata: dict[str, Any], directory: AuthDirectory) -> Authorized | None:
-    """Rebuild a connection's authorization from its metadata and the old directory; None if its account or user is
-    missing.
+def _restore_authorization(metadata: ConnectionMetadata, directory: AuthDirectory) -> Authorized | None:
+    """Rebuild a connection's authorization from its metadata and the old directory.
+
+    Return None if its account or user is missing.
     """
-    account = directory.accounts.get(metadata["account"])
+    account = directory.accounts.get(metadata.account)
     if account is None:
         return None
-    listener = ListenerKind(metadata["listener"])
+    listener = metadata.listener
     user: User | None = None
-    user_kind = metadata.get("kind", "")
-    if user_kind:
-        user = _find_user(UserKind(user_kind), metadata.get("username", ""), directory, listener)
+    if metadata.user_kind is not None:
+        user = _find_user(metadata.user_kind, metadata.username, directory, listener)
         if user is None:
             return None
-    kind, _, name = metadata.get("identity", "").partition(":")
+    kind, _, name = metadata.identity.partition(":")
     identity = UserIdentity(
         nkey=name if kind == "nkey" else "", user=name if kind == "user" else "", token=kind == "token"
     )
@@ -178,8 +192,8 @@ def _restore_authorization(metadata: dict[str, Any], directory: AuthDirectory) -
         user=user,
         limits=effective_limits(account, directory),
         listener=listener,
-        connection_type=ConnectionType(metadata["type"]),
-        proxy_key=metadata.get("proxy", ""),
+        connection_type=metadata.connection_type,
+        proxy_key=metadata.proxy_key,
     )
 
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import random
 
 import trio
 
 from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.metadata import decode_metadata
 from services.router.lifecycle.lame_duck import eviction_pause_ns, lame_duck_info
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.telemetry.log import Logger
@@ -64,6 +64,6 @@ class GracefulShutdown:
         for view in self._engine.views.connections():
             if not view.metadata:
                 continue
-            info = lame_duck_info(json.loads(view.metadata), cid=view.cid, config=self._connect_handler.config)
+            info = lame_duck_info(decode_metadata(view.metadata), cid=view.cid, config=self._connect_handler.config)
             if info is not None:
                 self._engine.send_info([view.cid], info)

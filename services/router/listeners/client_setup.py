@@ -16,7 +16,11 @@ from services.router.auth.directory import ListenerKind
 from services.router.auth.nonces import encode_nonce
 from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, encode_pending_metadata
+from services.router.connections.metadata import (
+    CONNECTION_TYPES,
+    PendingClient,
+    pending_metadata,
+)
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.layers import TlsSession, WebsocketParams, WebsocketSession
@@ -135,7 +139,7 @@ class ClientSetup:
             account=None,
             reason=reason,
             stopped_ns=now_ns,
-            metadata=encode_pending_metadata(client),
+            metadata=pending_metadata(client).encode(),
             subscriptions=[],
         )
         self._ring.add_handshake_failure(closed)

@@ -100,7 +100,7 @@ class ConnectionEndpoints:
 
     def _certificates(self, rows: Sequence[connz.Row]) -> dict[int, list[dict[str, str]]]:
         """Return the peer certificates of open TLS connections, by connection ID."""
-        secure = [row.view.cid for row in rows if row.closed is None and row.metadata.get("tls_version")]
+        secure = [row.view.cid for row in rows if row.closed is None and row.metadata.tls_version]
         chains = self._sources.engine.views.peer_certificates(secure)
         return {cid: render_certificates(chain) for cid, chain in zip(secure, chains, strict=True) if chain}
 

@@ -11,11 +11,12 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from services.router.auth.directory import ConnectionType
 from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.metadata import ConnectionMetadata, decode_metadata
 from services.router.monitoring.subscriptions import render_subscriptions
 from services.shared.engine.views import ConnectionView
 from services.shared.system.requests import EndpointError
-from services.shared.wire.json_text import decode_json_fast
 from services.shared.wire.times import format_go_duration, format_uptime, rfc3339
 
 LIMIT_DEFAULT: Final = 1024
@@ -37,7 +38,7 @@ OPTION_TYPES: Final = {
 }
 """Request options and their Go types."""
 
-_TYPES: Final = {"STANDARD": "nats", "WEBSOCKET": "websocket"}
+_TYPES: Final = {ConnectionType.STANDARD: "nats", ConnectionType.WEBSOCKET: "websocket"}
 _GLOBAL_ACCOUNT: Final = "$G"
 
 
@@ -46,14 +47,14 @@ class Row:
 
     __slots__ = ("_load_metadata", "_metadata", "closed", "view")
 
-    def __init__(self, view: ConnectionView, load_metadata: Callable[[ConnectionView], dict[str, Any]]) -> None:
+    def __init__(self, view: ConnectionView, load_metadata: Callable[[ConnectionView], ConnectionMetadata]) -> None:
         self.view = view
         self.closed: ClosedConnection | None = None
         self._load_metadata = load_metadata
-        self._metadata: dict[str, Any] | None = None
+        self._metadata: ConnectionMetadata | None = None
 
     @property
-    def metadata(self) -> dict[str, Any]:
+    def metadata(self) -> ConnectionMetadata:
         """The connection's metadata, decoded on first access."""
         if self._metadata is None:
             self._metadata = self._load_metadata(self.view)
@@ -62,7 +63,7 @@ class Row:
 
 def closed_row(closed: ClosedConnection) -> Row:
     """Build the row for a closed connection."""
-    row = Row(closed.view, lambda view: decode_json_fast(view.metadata))
+    row = Row(closed.view, lambda view: decode_metadata(view.metadata))
     row.closed = closed
     return row
 
@@ -155,7 +156,7 @@ def select(
     if cid := options.get("cid", 0):
         selected, limit = [row for row in selected if row.view.cid == cid], 1
     if user := options.get("user", ""):
-        selected = [row for row in selected if row.metadata.get("user", "") == user]
+        selected = [row for row in selected if row.metadata.user == user]
     if options.get("mqtt_client"):
         selected = []  # MQTT is not supported
     key, descending = _SORTS[options.get("sort", "")]
@@ -229,16 +230,16 @@ def _connection(
     started, last, end = start_ns(row, clock), last_ns(row, clock), end_ns(row, clock)
     result: dict[str, Any] = {
         "cid": view.cid,
-        **_kind(metadata["type"]),
-        "ip": metadata["ip"],
-        "port": metadata["port"],
+        **_kind(metadata.connection_type),
+        "ip": metadata.ip,
+        "port": metadata.port,
         "start": rfc3339(started),
         "last_activity": rfc3339(last),
     }
     if closed is not None:
         result["stop"] = rfc3339(end)
         result["reason"] = closed.reason_text
-    if view.rtt_ns or metadata["type"] in _TYPES:
+    if view.rtt_ns or metadata.connection_type in _TYPES:
         result["rtt"] = format_go_duration(view.rtt_ns)
     result["uptime"] = format_uptime(end - started)
     result["idle"] = format_uptime(end - last)
@@ -250,12 +251,19 @@ def _connection(
     if view.stalls:
         result["stalls"] = view.stalls
     result["subscriptions"] = view.subscriptions
-    for key, source_key in _METADATA_FIELDS:
-        if value := metadata.get(source_key):
+    optional = (
+        ("name", metadata.name),
+        ("lang", metadata.lang),
+        ("version", metadata.version),
+        ("tls_version", metadata.tls_version),
+        ("tls_cipher_suite", metadata.tls_cipher),
+    )
+    for key, value in optional:
+        if value:
             result[key] = value
     if certificates:
         result["tls_peer_certs"] = list(certificates)
-    if metadata.get("tls_first"):
+    if metadata.tls_first:
         result["tls_first"] = True
     if options.get("auth"):
         result |= _authorization(metadata)
@@ -263,47 +271,38 @@ def _connection(
         result["subscriptions_list_detail" if options.get("subscriptions_detail") else "subscriptions_list"] = (
             subscriptions
         )
-    if options.get("auth") and metadata.get("account"):
-        result["name_tag"] = metadata.get("account_name", metadata["account"])
-        if metadata.get("tags"):
-            result["tags"] = metadata["tags"]
-    if metadata.get("proxy"):
-        result["proxy"] = {"key": metadata["proxy"]}
+    if options.get("auth") and metadata.account:
+        result["name_tag"] = metadata.account_name or metadata.account
+        if metadata.tags:
+            result["tags"] = list(metadata.tags)
+    if metadata.proxy_key:
+        result["proxy"] = {"key": metadata.proxy_key}
     return result
 
 
-_METADATA_FIELDS: Final = (
-    ("name", "name"),
-    ("lang", "lang"),
-    ("version", "version"),
-    ("tls_version", "tls_version"),
-    ("tls_cipher_suite", "tls_cipher"),
-)
-
-
-def _kind(connection_type: str) -> dict[str, str]:
+def _kind(connection_type: ConnectionType) -> dict[str, str]:
     if connection_type in _TYPES:
         return {"kind": "Client", "type": _TYPES[connection_type]}
     return {"kind": "Leafnode"}
 
 
-def _authorization(metadata: Mapping[str, Any]) -> dict[str, Any]:
+def _authorization(metadata: ConnectionMetadata) -> dict[str, Any]:
     result: dict[str, Any] = {}
-    if metadata.get("user"):
-        result["authorized_user"] = metadata["user"]
-    if metadata.get("account", _GLOBAL_ACCOUNT) != _GLOBAL_ACCOUNT:
-        result["account"] = metadata["account"]
-    if metadata.get("jwt") and not metadata.get("bearer"):
-        result["jwt"] = metadata["jwt"]
-    if metadata.get("issuer"):
-        result["issuer_key"] = metadata["issuer"]
+    if metadata.user:
+        result["authorized_user"] = metadata.user
+    if metadata.account not in ("", _GLOBAL_ACCOUNT):
+        result["account"] = metadata.account
+    if metadata.public_jwt:
+        result["jwt"] = metadata.public_jwt
+    if metadata.issuer:
+        result["issuer_key"] = metadata.issuer
     return result
 
 
 def start_ns(row: Row, clock: Clock) -> int:
     """Return the wall-clock time at which the connection was accepted."""
     if row.closed is not None:
-        return int(row.metadata["start"])
+        return row.metadata.started_ns
     return clock.to_wall(row.view.opened_ns) if row.view.accept_info is None else row.view.accept_info.at_ns
 
 

@@ -104,7 +104,8 @@ class ExplainEndpoints:
         def describe(cid: int) -> Mapping[str, Any]:
             if cid in clients:
                 metadata = sources.metadata(clients[cid])
-                return {key: metadata[key] for key in ("name", "user", "ip", "port") if metadata.get(key)}
+                fields = {"name": metadata.name, "user": metadata.user, "ip": metadata.ip, "port": metadata.port}
+                return {key: value for key, value in fields.items() if value}
             gateway = clusters.get_connection(cid) if clusters is not None else None
             if gateway is not None:
                 return {"cluster": gateway.name, "server": gateway.info.server_name}

@@ -6,15 +6,20 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.connections.closed_ring import ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.metadata import client_from_accept, pending_metadata
+from services.router.connections.metadata import (
+    ConnectionMetadata,
+    client_from_accept,
+    decode_metadata,
+    pending_metadata,
+)
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.views import AccountView, ConnectionView
 from services.shared.system.requests import Requester
-from services.shared.wire.json_text import decode_json_fast
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
@@ -88,15 +93,14 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
             totals |= {name: totals[name] + count for name, count in counters.totals.items()}
         return totals
 
-    def metadata(self, view: ConnectionView) -> dict[str, Any]:
+    def metadata(self, view: ConnectionView) -> ConnectionMetadata:
         """Return an open connection's metadata, even if it has not sent CONNECT."""
         if view.metadata:
-            metadata: dict[str, Any] = decode_json_fast(view.metadata)
-            return metadata
+            return decode_metadata(view.metadata)
         client = self.connect_handler.pending_client(view.cid)
         if client is None and view.accept_info is not None:
             client = client_from_accept(view.cid, view.accept_info)
         if client is None:
             raise LookupError(f"no metadata for connection {view.cid}")
         metadata = pending_metadata(client)
-        return metadata if view.account is None else metadata | {"account": self.numbers.name(view.account)}
+        return metadata if view.account is None else replace(metadata, account=self.numbers.name(view.account))

@@ -2,34 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
-from services.router.auth.directory import AuthDirectory, ListenerKind, User, UserKind
+from services.router.auth.directory import AuthDirectory, User, UserKind
+from services.router.connections.metadata import ConnectionMetadata
 from services.shared.identity.permissions import Permissions, SubjectPermission
 
 
-def user_info(metadata: Mapping[str, Any], directory: AuthDirectory) -> dict[str, Any]:
+def user_info(metadata: ConnectionMetadata, directory: AuthDirectory) -> dict[str, Any]:
     """Render a connection's user, account and any permissions."""
-    account = metadata.get("account", "")
-    result: dict[str, Any] = {"user": metadata.get("user", ""), "account": account}
-    result["account_name"] = metadata.get("account_name", account)
-    if metadata.get("user_name"):
-        result["user_name"] = metadata["user_name"]
+    account = metadata.account
+    result: dict[str, Any] = {"user": metadata.user, "account": account}
+    result["account_name"] = metadata.account_name or account
+    if metadata.jwt_name:
+        result["user_name"] = metadata.jwt_name
     user = _user(metadata, directory)
     if user is not None and user.permissions is not None:
         result["permissions"] = _permissions(user.permissions)
     return result
 
 
-def _user(metadata: Mapping[str, Any], directory: AuthDirectory) -> User | None:
-    match metadata.get("kind", ""):
-        case UserKind.PASSWORD.value:
-            return directory.users.get(metadata.get("username", ""))
-        case UserKind.NKEY.value:
-            return directory.nkeys.get(metadata.get("username", ""))
-        case UserKind.SINGLE.value | UserKind.TOKEN.value:
-            return directory.listeners[ListenerKind(metadata["listener"])].single
+def _user(metadata: ConnectionMetadata, directory: AuthDirectory) -> User | None:
+    match metadata.user_kind:
+        case UserKind.PASSWORD:
+            return directory.users.get(metadata.username)
+        case UserKind.NKEY:
+            return directory.nkeys.get(metadata.username)
+        case UserKind.SINGLE | UserKind.TOKEN:
+            return directory.listeners[metadata.listener].single
         case _:
             return None
 

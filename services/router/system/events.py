@@ -7,15 +7,15 @@ periodic events.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
+from services.router.connections.client_details import UNKNOWN_ACCOUNT, describe_client
 from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.metadata import decode_metadata
 from services.router.system.client import SystemClient
-from services.router.system.client_details import UNKNOWN_ACCOUNT, describe_client
 from services.router.system.interest_cache import InterestCache
 from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.engine.events import Delivery
@@ -83,7 +83,7 @@ class _Disconnected(Struct, frozen=True):
         """Return the connection's details for the event."""
         if self.client is not None:
             return self.client
-        return describe_client(self.closed.cid, json.loads(self.closed.metadata), rtt_ns=self.closed.view.rtt_ns)
+        return describe_client(self.closed.cid, decode_metadata(self.closed.metadata), rtt_ns=self.closed.view.rtt_ns)
 
 
 class _CountChanged(Struct, frozen=True):
@@ -159,7 +159,7 @@ class SystemEvents:
         if closed.account is not None:
             account = self._numbers.name(closed.account)
         else:
-            account = json.loads(closed.metadata).get("account", GLOBAL_ACCOUNT)
+            account = decode_metadata(closed.metadata).account or GLOBAL_ACCOUNT
         self._queue.append(_Disconnected(account, closed))
 
     def leafnode_connected(self, client: EventClient, *, solicited: bool) -> None:
@@ -344,10 +344,10 @@ class SystemEvents:
     def _describe(self, connected: _Connected, batch: Iterable[_QueuedEvent]) -> EventClient | None:
         """Describe a client, or return None if it has closed and its close event has not arrived yet."""
         if connected.metadata:
-            return describe_client(connected.cid, json.loads(connected.metadata))
+            return describe_client(connected.cid, decode_metadata(connected.metadata))
         views = self._engine.views.connections([connected.cid])
         if views and views[0].metadata:
-            return describe_client(connected.cid, json.loads(views[0].metadata))
+            return describe_client(connected.cid, decode_metadata(views[0].metadata))
         disconnects = (item for item in batch if isinstance(item, _Disconnected) and item.closed.cid == connected.cid)
         return next((disconnect.describe() for disconnect in disconnects), None)
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec import Struct
 
 from services.router.connections.client_info import encode_client_info
-from services.router.connections.metadata import client_from_metadata
+from services.router.connections.metadata import client_from_metadata, decode_metadata
 from services.router.system.client import SystemClient
 from services.shared.engine.events import LatencySampled
 from services.shared.wire.json_text import encode_json
@@ -104,9 +104,9 @@ class LatencyReporter:
     def _encode_responder(self, cid: int, raw_metadata: bytes, rtt_ns: int) -> bytes:
         if not raw_metadata:
             return b""
-        metadata = json.loads(raw_metadata)
+        metadata = decode_metadata(raw_metadata)
         before, after_account, after_rtt = encode_client_info(
-            client_from_metadata(cid, metadata), user=metadata.get("user", ""), server_name=self._server_name
+            client_from_metadata(cid, metadata), user=metadata.user, server_name=self._server_name
         )
         rtt = b',"rtt":%d' % rtt_ns if rtt_ns else b""
-        return b'{%b"acc":%b%b%b%b}' % (before, encode_json(metadata["account"]), after_account, rtt, after_rtt)
+        return b'{%b"acc":%b%b%b%b}' % (before, encode_json(metadata.account), after_account, rtt, after_rtt)

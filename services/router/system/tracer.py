@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from typing import Any
 
+from services.router.connections.metadata import decode_metadata
 from services.router.system.client import SystemClient
 from services.router.system.trace_event import AccountHop, Hop, TracedMessage, encode_trace_event
 from services.shared.accounts.registry import AccountNumbers
@@ -75,8 +75,7 @@ class Tracer:
         views = self._engine.views.connections([cid])
         if not views or not views[0].metadata:
             return ""
-        name: str = json.loads(views[0].metadata).get("name", "")
-        return name
+        return decode_metadata(views[0].metadata).name
 
 
 def _decode(subject: bytes) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from services.router.connections.closed_ring import ClosedConnection
+from services.router.connections.metadata import client_from_accept, decode_metadata, pending_metadata
 from services.router.monitoring.connz import (
     Clock,
     Page,
@@ -56,7 +57,7 @@ def view(cid: int = 5, **overrides: Any) -> ConnectionView:
 
 
 def row(cid: int = 5, **overrides: Any) -> Row:
-    return Row(view(cid, **overrides), lambda view: json.loads(view.metadata))
+    return Row(view(cid, **overrides), lambda view: decode_metadata(view.metadata))
 
 
 def closed(cid: int = 11, *, reason: CloseReason = CloseReason.CLIENT_CLOSED, **overrides: Any) -> Row:
@@ -119,8 +120,7 @@ def test_subscription_detail_matches_recording() -> None:
 
 
 def test_auth_fields_match_recording() -> None:
-    rejected = closed(12, reason=CloseReason.AUTHENTICATION_FAILURE, user="bad")
-    del rejected.metadata["account"], rejected.metadata["name"]
+    rejected = closed(12, reason=CloseReason.AUTHENTICATION_FAILURE, user="bad", account="", name="")
     rows = [row(cid, client={"user": "app", "account": "APP"}) for cid in (7, 11)]
     rendered = page({"auth": True, "state": 2}, [*rows, rejected, row(13, client={"user": "sys", "account": "SYS"})])
     assert differences(rendered, load_recorded_page("connz-full-auth-all")) == []
@@ -134,7 +134,7 @@ def test_global_account_appears_only_as_name_tag() -> None:
 def test_connection_before_connect_reports_address() -> None:
     arrival = AcceptInfo(0, "10.0.0.1", 77, b"", CLOCK.wall_ns - SECOND)
     silent = Row(
-        view(metadata=b"", accept_info=arrival), lambda view: {"ip": "10.0.0.1", "port": 77, "type": "STANDARD"}
+        view(metadata=b"", accept_info=arrival), lambda view: pending_metadata(client_from_accept(view.cid, arrival))
     )
     rendered = page({"auth": True}, [silent])["connections"][0]
     assert (rendered["ip"], rendered["port"], rendered["uptime"]) == ("10.0.0.1", 77, "1s")
