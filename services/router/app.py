@@ -27,8 +27,8 @@ def run(plan: RolePlan) -> int:
     # Importing trio is slow, so do it after the engine has started sending INFO to clients.
     import trio
 
-    from services.router.server import Router
+    from services.router.server import serve
 
     garbage.resume()
-    trio.run(Router(plan, channel, core).serve)
+    trio.run(serve, plan, channel, core)
     return 0

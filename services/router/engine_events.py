@@ -9,9 +9,7 @@ from typing import Protocol
 
 import trio
 
-from services.router.connections.closed_ring import ClosedConnection, ClosedRing
-from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.counts import ConnectionCounts
+from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.log_messages import format_violation, log_closed
 from services.router.connections.metadata import (
     client_from_accept,
@@ -19,10 +17,9 @@ from services.router.connections.metadata import (
     log_prefix_from_metadata,
     pending_metadata,
 )
+from services.router.lifecycle.core import RouterCore
 from services.router.system.client import format_payload
-from services.router.system.events import SystemEvents
-from services.router.system.tracer import Tracer
-from services.shared.accounts.registry import AccountNumbers
+from services.router.system.service import SystemService
 from services.shared.engine.events import (
     AutoUnsubscribed,
     ClientAdmitted,
@@ -40,10 +37,8 @@ from services.shared.engine.events import (
     ProtocolTrace,
     SlowConsumer,
 )
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.role_link.handover import is_link
 from services.shared.system.events import EventClient
-from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
 
 EVENTS_MAX = 512
@@ -89,65 +84,62 @@ class LeafnodeHandler(Protocol):
 
 
 class EventDispatcher:
-    """Routes engine events to the router's components."""
+    """Routes engine events to the router's components.
 
-    __slots__ = (
-        "_connect_handler",
-        "_counts",
-        "_dropped",
-        "_engine",
-        "_events",
-        "_log",
-        "_numbers",
-        "_prefixes",
-        "_ring",
-        "_tracer",
-        "leafnodes",
-        "on_message",
-        "on_service_latency",
-        "servers",
-    )
+    `on_message` receives the messages for the server's internal subscriptions.
+    """
 
-    def __init__(
-        self,
-        *,
-        engine: ForwardingEngine,
-        connect_handler: ConnectHandler,
-        counts: ConnectionCounts,
-        numbers: AccountNumbers,
-        tracer: Tracer,
-        ring: ClosedRing,
-        events: SystemEvents,
-        log: Logger,
-    ) -> None:
-        self._events = events
-        self._numbers = numbers
-        self._tracer = tracer
-        self._ring = ring
-        self._engine = engine
-        self._connect_handler = connect_handler
-        self._counts = counts
-        self._log = log
+    def __init__(self, core: RouterCore, system: SystemService, *, on_message: Callable[[Delivery], None]) -> None:
+        self._engine = core.engine
+        self._connect_handler = core.connect_handler
+        self._counts = core.counts
+        self._numbers = core.numbers
+        self._log = core.log
+        self._system = system
+        self._on_message = on_message
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
-        self.on_message: Callable[[Delivery], None] | None = None
-        self.on_service_latency: Callable[[LatencySampled], None] | None = None
-        self.servers: list[PeerHandler] = []
-        self.leafnodes: LeafnodeHandler | None = None
+        self._peer_handlers: list[PeerHandler] = []
+        self._leafnodes: LeafnodeHandler | None = None
 
-    def dispatch(self, event: Event) -> None:
+    def add_peer_handler(self, handler: PeerHandler) -> None:
+        self._peer_handlers.append(handler)
+
+    def set_leafnode_handler(self, handler: LeafnodeHandler) -> None:
+        self._leafnodes = handler
+
+    def is_peer(self, cid: int) -> bool:
+        """Return whether a connection is a route, gateway or role link."""
+        return any(handler.log_prefix(cid) for handler in self._peer_handlers)
+
+    async def run(self) -> None:
+        """Dispatch engine events until cancelled."""
+        while True:
+            await trio.lowlevel.wait_readable(self._engine.events_fd)
+            while self.dispatch_pending():
+                await trio.lowlevel.checkpoint()
+            self._report_drops()
+
+    def dispatch_pending(self) -> bool:
+        """Dispatch up to EVENTS_MAX events and return whether there were any."""
+        events = self._engine.events(at_most=EVENTS_MAX)
+        for event in events:
+            self._dispatch(event)
+        self._system.flush(from_engine=True)
+        return bool(events)
+
+    def _dispatch(self, event: Event) -> None:
         """Handle one engine event."""
         match event:
             case Delivery():
-                if self.on_message is not None:
-                    self.on_message(event)
+                self._on_message(event)
             case ConnectReceived():
-                if self.leafnodes is None or not self.leafnodes.on_connect(event.cid, event.json):
+                if self._leafnodes is None or not self._leafnodes.on_connect(event.cid, event.json):
                     self._connect_handler.handle_connect(event.cid, event.json, event.accepted)
             case ClientAdmitted():
                 account = self._numbers.name(event.account)
                 self._counts.increment(account)
-                self._events.client_connected(event.cid, account)
+                self._system.events.client_connected(event.cid, account)
             case ConnectionClosed():
                 self._on_closed(event)
             case ConnectionAccepted():
@@ -158,8 +150,7 @@ class EventDispatcher:
                 violation = format_violation(event.kind, event.subject, event.queue, event.sid)
                 self._log.error(f"{self._prefix(event.cid)} - {violation}")
             case LatencySampled():
-                if self.on_service_latency is not None:
-                    self.on_service_latency(event)
+                self._system.on_service_latency(event)
             case SlowConsumer():
                 write = self._log.warn if is_link(event.cid) else self._log.info
                 write(f"{self._prefix(event.cid)} - {event.text}")
@@ -167,28 +158,24 @@ class EventDispatcher:
                 name = sid.decode(errors="replace")
                 self._log.debug(f"{self._prefix(cid)} - Auto-unsubscribe limit of {limit} reached for sid '{name}'")
             case PeerInfoReceived():
-                if self.leafnodes is not None and self.leafnodes.on_info(event.cid, event.json):
+                if self._leafnodes is not None and self._leafnodes.on_info(event.cid, event.json):
                     return
-                for servers in self.servers:
-                    if servers.log_prefix(event.cid):
-                        servers.on_info(event.cid, event.json)
+                for handler in self._peer_handlers:
+                    if handler.log_prefix(event.cid):
+                        handler.on_info(event.cid, event.json)
             case PeerErrorReceived():
-                if self.leafnodes is not None:
-                    self.leafnodes.on_error(event.cid, event.text)
+                if self._leafnodes is not None:
+                    self._leafnodes.on_error(event.cid, event.text)
             case ClientInfoReceived():
                 self._check_info(event.cid, event.json)
             case MessageTraced():
-                self._tracer.report(event, now_ns=time.time_ns())
+                self._system.on_message_traced(event)
             case ProtocolTrace():
                 self._trace(event)
             case _:
                 raise ValueError(f"unexpected engine event {type(event).__name__}")
 
-    def flush(self, *, from_engine: bool = True) -> None:
-        """Publish queued system events. Pass `from_engine=False` if any originated in the control plane."""
-        self._events.flush(now_ns=time.monotonic_ns(), wall_ns=time.time_ns(), from_engine=from_engine)
-
-    def report_drops(self) -> None:
+    def _report_drops(self) -> None:
         """Log a warning if the engine dropped events because the control plane fell behind."""
         dropped = self._engine.dropped_events()
         if dropped > self._dropped:
@@ -198,14 +185,14 @@ class EventDispatcher:
             self._dropped = dropped
 
     def _on_closed(self, event: ConnectionClosed) -> None:
-        if any(peers.on_closed(event.cid, event.reason, event.detail) for peers in self.servers):
+        if any(handler.on_closed(event.cid, event.reason, event.detail) for handler in self._peer_handlers):
             return
-        if self.leafnodes is not None:
-            client_info = self.leafnodes.client_info(event.cid)
-            if (metadata := self.leafnodes.on_closed(event.cid, event.reason, event.detail)) is not None:
+        if self._leafnodes is not None:
+            client_info = self._leafnodes.client_info(event.cid)
+            if (metadata := self._leafnodes.on_closed(event.cid, event.reason, event.detail)) is not None:
                 closed = self._record_closed(event, account=event.account, metadata=metadata)
                 if client_info is not None:
-                    self._events.leafnode_disconnected(client_info, closed)
+                    self._system.events.leafnode_disconnected(client_info, closed)
                 return
         self._on_client_closed(event)
 
@@ -227,7 +214,7 @@ class EventDispatcher:
             self._cache_prefix(cid, prefix)
         log_closed(self._log, prefix=prefix or f"cid:{cid}", reason=event.reason, detail=event.detail)
         if closed is not None:
-            self._events.client_disconnected(closed)
+            self._system.events.client_disconnected(closed)
 
     def _record_closed(self, event: ConnectionClosed, *, account: int | None, metadata: bytes) -> ClosedConnection:
         closed = ClosedConnection(
@@ -239,7 +226,7 @@ class EventDispatcher:
             final_stats=event.stats,
             subscriptions=event.subscriptions,
         )
-        self._ring.add(closed)
+        self._system.ring.add(closed)
         return closed
 
     def _check_info(self, cid: int, text: bytes) -> None:
@@ -257,9 +244,9 @@ class EventDispatcher:
 
     def _prefix(self, cid: int) -> str:
         """Return a connection's log prefix. Events may still arrive after the connection has closed."""
-        if prefix := next(filter(None, (servers.log_prefix(cid) for servers in self.servers)), ""):
+        if prefix := next(filter(None, (handler.log_prefix(cid) for handler in self._peer_handlers)), ""):
             return prefix
-        if self.leafnodes is not None and (prefix := self.leafnodes.log_prefix(cid)):
+        if self._leafnodes is not None and (prefix := self._leafnodes.log_prefix(cid)):
             return prefix
         views = self._engine.views.connections([cid])
         if not views:
@@ -273,21 +260,3 @@ class EventDispatcher:
         if len(self._prefixes) >= PREFIXES_MAX:
             del self._prefixes[next(iter(self._prefixes))]
         self._prefixes[cid] = prefix
-
-
-def dispatch_pending(engine: ForwardingEngine, dispatcher: EventDispatcher) -> bool:
-    """Dispatch up to EVENTS_MAX events and return whether there were any."""
-    events = engine.events(at_most=EVENTS_MAX)
-    for event in events:
-        dispatcher.dispatch(event)
-    dispatcher.flush()
-    return bool(events)
-
-
-async def run_dispatcher(engine: ForwardingEngine, dispatcher: EventDispatcher) -> None:
-    """Dispatch engine events until cancelled."""
-    while True:
-        await trio.lowlevel.wait_readable(engine.events_fd)
-        while dispatch_pending(engine, dispatcher):
-            await trio.lowlevel.checkpoint()
-        dispatcher.report_drops()

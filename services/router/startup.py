@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
-from collections.abc import Callable
 from typing import Final
-
-from msgspec import Struct
 
 from services.router.accounts.imports import install_imports
 from services.router.accounts.permissions import PermissionCache
@@ -27,6 +24,7 @@ from services.router.config.compiler import (
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
+from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
@@ -38,23 +36,6 @@ from services.shared.process.resource_limits import memory_bytes
 from services.shared.process.role_plan import NATS_LISTENER, RolePlan
 from services.shared.process.scheduling import schedule_batch, schedule_low_latency
 from services.shared.telemetry.log import Level, Logger
-
-
-class RouterCore(Struct, frozen=True, kw_only=True):
-    """The router components that need no event loop.
-
-    `compile` builds a `RouterConfig` from new options and may raise ValueError. `templates` rebuilds only the INFO
-    templates.
-    """
-
-    log: Logger
-    compile: Callable[[Options, AdvertisedCluster], RouterConfig]
-    templates: Callable[[Options, AuthDirectory, AdvertisedCluster], dict[ListenerKind, InfoTemplate]]
-    numbers: AccountNumbers
-    counts: ConnectionCounts
-    engine: ForwardingEngine
-    connect_handler: ConnectHandler
-
 
 ENTROPY_BYTES: Final = SYNTHETIC_SECRET_CHARS + 8
 CIDS_PER_ROUTER: Final = 10**12

@@ -5,6 +5,6 @@
 - `authenticate`, `jwt_validation`: credential checks, which produce a `result.AuthResult`.
 - `recheck`, `jwt_recheck`: reauthorization after a config reload.
 
-Only `account_lookup` and `expiry_timer` wait or read a clock. Nothing is re-exported, so importing a module loads only
-what it needs. Auth callout is not supported and is rejected when the configuration is loaded.
+Only `deferred`, `account_lookup` and `expiry_timer` wait or read a clock. Auth callout is not supported and is rejected
+when the configuration is loaded.
 """

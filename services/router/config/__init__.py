@@ -1,1 +1,1 @@
-"""The router's active configuration."""
+"""Compile the options into the router's configuration."""

@@ -6,7 +6,7 @@ The engine owns the socket before and after CONNECT, so this module does no I/O 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, assert_never
+from typing import Final, assert_never
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -34,23 +34,19 @@ from services.router.leafnodes.protocol import (
 )
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, build_leaf_metadata, leaf_prefix
 from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
-from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
+from services.router.lifecycle.core import RouterCore
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.handover import Handover
 from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.engine.rules import CompiledPermissions, compile_permissions
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
-from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
-
-if TYPE_CHECKING:
-    from services.router.auth.expiry_queue import ExpiryQueue
 
 SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
 RESERVED_CLUSTER: Final = "cluster name is reserved"
@@ -105,54 +101,52 @@ class _Rejection(Struct, frozen=True, kw_only=True):
 
 
 class LeafConnectHandler:
-    """Authenticates and registers leafnodes. `cluster` returns the local cluster name."""
+    """Authenticates and registers leafnodes. `cluster` returns the local cluster name.
+
+    The clock and the JWT expiry queue are those of the clients' CONNECT handler.
+    """
 
     __slots__ = (
         "_authorized",
         "_defer_auth",
         "_engine",
+        "_expiries",
         "_log",
         "_numbers",
         "_pending",
         "_permission_cache",
+        "_wall_ns",
         "cluster",
-        "expiries",
         "on_connected",
         "policy",
         "registry",
         "server",
         "shared_domain",
-        "wall_ns",
     )
 
     def __init__(
         self,
+        core: RouterCore,
         *,
-        engine: ForwardingEngine,
         policy: LeafPolicy,
         server: LocalServerInfo,
-        numbers: AccountNumbers,
-        registry: LeafRegistry,
         cluster: Callable[[], str],
         defer_auth: DeferAuth,
-        log: Logger,
     ) -> None:
         self.policy = policy
         self.server = server
-        self.registry = registry
+        self.registry = LeafRegistry()
         self.cluster = cluster
-        self._engine = engine
-        self._numbers = numbers
+        self._engine = core.engine
+        self._numbers = core.numbers
         self._defer_auth = defer_auth
-        self._log = log
+        self._log = core.log
         self._permission_cache: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
         self._pending: dict[int, PendingLeaf] = {}
         self._authorized: dict[int, Authorized] = {}
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
-        self.wall_ns: Callable[[], int] = lambda: 0
-        """Clock for JWT validation."""
-        self.expiries: ExpiryQueue | None = None
-        """Tracks JWT expiry in operator mode."""
+        self._wall_ns = core.connect_handler.wall_ns
+        self._expiries = core.connect_handler.expiries
         self.shared_domain = SharedDomain(
             apply=self._set_permissions, offer=self._offer_jetstream, defers=not server.jetstream
         )
@@ -213,7 +207,7 @@ class LeafConnectHandler:
             connection_type=authorized.connection_type,
             proxy_key="",
         )
-        return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self.wall_ns())
+        return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._wall_ns())
 
     def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
         """Return whether an anonymous leafnode is bound to an account that is no longer the default."""
@@ -350,8 +344,8 @@ class LeafConnectHandler:
         """Stop tracking a closed connection and return its pending state, if any."""
         self._authorized.pop(cid, None)
         self.shared_domain.remove(cid)
-        if self.expiries is not None:
-            self.expiries.cancel(cid)
+        if self._expiries is not None:
+            self._expiries.cancel(cid)
         return self._pending.pop(cid, None)
 
     def find_pending(self, cid: int) -> PendingLeaf | None:
@@ -366,7 +360,7 @@ class LeafConnectHandler:
             remote_ip=pending.ip,
             certificate=pending.transport.certificate,
             tls=bool(pending.transport.tls[0]),
-            now_ns=self.wall_ns(),
+            now_ns=self._wall_ns(),
         )
         # Ignore CONNECT options that apply only to clients.
         connect_options = replace(connect_options, protocol=1, no_responders=False, account="", new_account=False)
@@ -431,8 +425,8 @@ class LeafConnectHandler:
             self._engine.close(duplicate.cid, CloseReason.DUPLICATE_REMOTE_LEAFNODE_CONNECTION, text)
         del self._pending[pending.cid]
         self.registry.add(peer)
-        if self.expiries is not None:
-            self.expiries.schedule(pending.cid, authorized)
+        if self._expiries is not None:
+            self._expiries.schedule(pending.cid, authorized)
         domains = f"local {quote(self.server.domain)}, remote {quote(connect.domain)}"
         self._log.info(f"{peer.log_prefix} - JetStream using domains: {domains}")
         leaf = self._connection(connect, authorized)

@@ -12,28 +12,18 @@ from services.router.leafnodes.acceptor import LeafListenerConfig
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.policy import compile_leaf_policy
 from services.router.leafnodes.protocol import LocalServerInfo
-from services.router.leafnodes.registry import LeafRegistry
 from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService, RemotesConfig
+from services.router.lifecycle.core import RouterCore
 from services.router.listeners.config import compile_leafnode_tls
-from services.shared.accounts.registry import AccountNumbers
 from services.shared.cluster.routes.backoff import ErrorReporting
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
-from services.shared.telemetry.log import Logger
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
 
 def build_leafnode_service(
-    plan: RolePlan,
-    config: LeafnodeConfig,
-    *,
-    engine: ForwardingEngine,
-    numbers: AccountNumbers,
-    cluster: Callable[[], str],
-    defer_auth: DeferAuth,
-    log: Logger,
+    plan: RolePlan, core: RouterCore, config: LeafnodeConfig, *, cluster: Callable[[], str], defer_auth: DeferAuth
 ) -> LeafnodeService:
     """Create the leafnode service and its CONNECT handler."""
     # A server with remotes needs a cluster name even if it is not clustered.
@@ -43,16 +33,9 @@ def build_leafnode_service(
         return cluster() or (fallback if service.has_remotes else "")
 
     connect_handler = LeafConnectHandler(
-        engine=engine,
-        policy=config.policy,
-        server=config.server,
-        numbers=numbers,
-        registry=LeafRegistry(),
-        cluster=local_cluster,
-        defer_auth=defer_auth,
-        log=log,
+        core, policy=config.policy, server=config.server, cluster=local_cluster, defer_auth=defer_auth
     )
-    service = LeafnodeService(config, engine=engine, connect_handler=connect_handler, log=log)
+    service = LeafnodeService(config, engine=core.engine, connect_handler=connect_handler, log=core.log)
     return service
 
 

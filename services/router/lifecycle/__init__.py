@@ -1,1 +1,1 @@
-"""Reload, lame duck mode and shutdown."""
+"""The core built at startup, config reload, lame duck mode and shutdown."""

@@ -1,11 +1,18 @@
-"""Lame duck mode: INFO updates for clients and the eviction rate."""
+"""Lame duck mode: notify clients, then close them gradually."""
 
 from __future__ import annotations
 
+import random
 from typing import Final
 
+import trio
+
 from services.router.connections.connect_handler import RouterConfig
-from services.router.connections.metadata import ConnectionMetadata
+from services.router.connections.info_updates import broadcast_info
+from services.router.lifecycle.shutdown import POLL_S
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.telemetry.log import Logger
+from services.shared.wire.close_reasons import CloseReason
 
 PAUSE_MAX_NS: Final = 1_000_000_000
 WINDOW_MIN_NS: Final = 1_000_000_000
@@ -17,23 +24,20 @@ def eviction_pause_ns(*, clients: int, window_ns: int) -> int:
     return min(window_ns // max(clients, 1), PAUSE_MAX_NS)
 
 
-def lame_duck_info(metadata: ConnectionMetadata, *, cid: int, config: RouterConfig) -> bytes | None:
-    """Encode the INFO with `ldm` set, or return None if the client does not support asynchronous INFO."""
-    return update_info(metadata, cid=cid, config=config, lame_duck=True)
-
-
-def update_info(
-    metadata: ConnectionMetadata, *, cid: int, config: RouterConfig, lame_duck: bool = False
-) -> bytes | None:
-    """Encode an INFO update, or return None if the client does not support asynchronous INFO."""
-    if metadata.protocol < 1:
-        return None
-    account = config.directory.accounts.get(metadata.account)
-    limit = config.directory.max_payload_bytes
-    if account is not None and 0 <= account.max_payload_bytes < limit:
-        limit = account.max_payload_bytes
-    if metadata.max_payload_bytes is not None:
-        limit = min(limit, metadata.max_payload_bytes)
-    return config.templates[metadata.listener].update(
-        client_id=cid, client_ip=metadata.ip, max_payload_bytes=limit, lame_duck=lame_duck
-    )
+async def evict_clients(
+    engine: ForwardingEngine, config: RouterConfig, log: Logger, *, grace_ns: int, duration_ns: int
+) -> None:
+    """Notify clients, wait for the grace period, then spread the remaining closes over the rest of the duration."""
+    broadcast_info(engine, config, lame_duck=True)
+    with trio.move_on_after(grace_ns / 1e9):
+        while engine.totals()["connections"]:
+            await trio.sleep(POLL_S)
+    views = engine.views.connections()
+    if not views:
+        return
+    log.info("Closing existing clients")
+    random.shuffle(views)
+    pause_ns = eviction_pause_ns(clients=len(views), window_ns=duration_ns - grace_ns)
+    for view in views:
+        engine.close(view.cid, CloseReason.SERVER_SHUTDOWN)
+        await trio.sleep(random.uniform(pause_ns / 2, pause_ns) / 1e9)

@@ -19,6 +19,7 @@ from services.router.config.compiler import engine_accepts_clients
 from services.router.connections.connect_handler import ConnectHandler
 from services.router.listeners.accept import accept_loop
 from services.router.listeners.client_setup import ClientSetup
+from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLimiter, format_rate_limit_warning
 from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.net.listeners import start_listening
@@ -123,7 +124,14 @@ class ClientListeners:
             async with trio.open_nursery() as nursery:
                 tls = handshaker.config.tls
                 if tls is not None and tls.rate is not None:
-                    from services.router.listeners.tls_rate_log import report_rejected
-
-                    nursery.start_soon(report_rejected, tls.rate, self._log)
+                    nursery.start_soon(_log_rate_limited, tls.rate, self._log)
                 await accept_loop(sock, on_connection, self._log)
+
+
+async def _log_rate_limited(rate: HandshakeRateLimiter, log: Logger) -> None:
+    """Log the rejection count at most once per second, until cancelled."""
+    while True:
+        await trio.sleep(WINDOW_NS / 1e9)
+        rejected = rate.take_rejected()
+        if rejected:
+            log.warn(format_rate_limit_warning(rejected))

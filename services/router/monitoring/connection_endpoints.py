@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from services.router.lifecycle.lame_duck import lame_duck_info
+from services.router.connections.info_updates import encode_info_update
 from services.router.monitoring import connz
 from services.router.monitoring.certificates import render_certificates
 from services.router.monitoring.sources import MonitoringSources
@@ -135,7 +135,9 @@ class ConnectionEndpoints:
         view = self._connection(cid)
         if view is None:
             raise EndpointError("no such client id")
-        info = lame_duck_info(self._sources.metadata(view), cid=cid, config=self._sources.connect_handler.config)
+        info = encode_info_update(
+            self._sources.metadata(view), cid=cid, config=self._sources.connect_handler.config, lame_duck=True
+        )
         if info is None:
             text = "client does not support Lame Duck Mode or is not ready to receive the notification"
             raise EndpointError(text)

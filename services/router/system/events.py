@@ -1,7 +1,7 @@
 """Publish system events: connects, disconnects, account connection counts and server statistics.
 
 Events are queued and published in order by `flush`, so one interest query covers many connections. Events without
-subscribers are not encoded. Nothing is published without a system account or after SHUTDOWN. `heartbeat` drives the
+subscribers are not encoded. Nothing is published without a system account or after SHUTDOWN. `tick` sends the
 periodic events.
 """
 

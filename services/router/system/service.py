@@ -2,34 +2,35 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import trio
+from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ListenerKind
 from services.router.config.compiler import enabled_cluster
-from services.router.connections.closed_ring import ClosedRing
-from services.router.connections.connect_handler import ConnectHandler
+from services.router.connections.closed_ring import ClosedConnection, ClosedRing
+from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event
-from services.router.system.heartbeat import run_heartbeat
 from services.router.system.reload_requests import ReloadRequests
 from services.router.system.report_relay import RELAY_TAG
 from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemRequests
-from services.shared.accounts.registry import AccountNumbers
+from services.router.system.tracer import Tracer
 from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.events import Delivery, LatencySampled, MessageTraced
+from services.shared.engine.handover import Handover
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome
 from services.shared.process.role_plan import RolePlan
 from services.shared.system.server_info import server_info
-from services.shared.telemetry.log import Logger
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from services.router.monitoring.siblings import Query, Report, Siblings
     from services.router.monitoring.sources import MonitoringSources
     from services.router.system.profile_requests import ProfileRequests
+    from services.router.system.service_latency import LatencyReporter
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
     from services.shared.system.requests import Requester
@@ -49,48 +51,25 @@ _JETSTREAM_STATS_TAG = (1 << 15) - 1
 """Subscription tag for statistics published by this node's JetStream role."""
 
 
-class SystemService:
-    """Owns the router's `$SYS` services. `next_seq` supplies sequence numbers for system messages."""
+class Topology(Struct, frozen=True, kw_only=True):
+    """Live queries about this router's routes, leafnodes and gateways."""
 
-    __slots__ = (
-        "_active_options",
-        "_connect_handler",
-        "_endpoints",
-        "_engine",
-        "_has_jetstream",
-        "_info",
-        "_jetstream_stats",
-        "_log",
-        "_next_seq",
-        "_numbers",
-        "_nursery",
-        "_plan",
-        "_profiles",
-        "_reloads",
-        "_siblings",
-        "_system_client",
-        "clusters",
-        "events",
-        "leafnodes",
-        "peers",
-        "requests",
-        "ring",
-        "unreachable_routes",
-    )
+    peers: Callable[[], Sequence[Peer]]
+    leafnodes: Callable[[], Sequence[LeafPeer]]
+    clusters: Callable[[], RemoteClusters | None]
+    unreachable_routes: Callable[[], list[str]]
+
+
+class SystemService:
+    """Owns the router's `$SYS` services. `request_reload` asks the supervisor for a config reload."""
 
     def __init__(
-        self,
-        plan: RolePlan,
-        *,
-        engine: ForwardingEngine,
-        system_client: SystemClient,
-        connect_handler: ConnectHandler,
-        numbers: AccountNumbers,
-        next_seq: Callable[[], int],
-        request_reload: Callable[[int], None],
-        log: Logger,
+        self, plan: RolePlan, core: RouterCore, topology: Topology, *, request_reload: Callable[[int], None]
     ) -> None:
-        self._system_client = system_client
+        engine, connect_handler, numbers, log = core.engine, core.connect_handler, core.numbers, core.log
+        self._system_client = system_client = SystemClient(engine=engine, log=log, options=plan.options.log)
+        self._tracer = Tracer(engine=engine, system_client=system_client, numbers=numbers, server=self._server_block)
+        self._latency_reporter: LatencyReporter | None = None
         self._log = log
         self._info = server_info(plan.options, plan.identity)
         self._reloads = ReloadRequests(request_reload)
@@ -98,16 +77,13 @@ class SystemService:
         self._engine = engine
         self._connect_handler = connect_handler
         self._numbers = numbers
-        self._next_seq = next_seq
+        self._next_seq = partial(next, itertools.count(1))
         self._endpoints: RouterEndpoints | None = None
         self._nursery: trio.Nursery | None = None
         self._siblings: Siblings | None = None
         self._profiles: ProfileRequests | None = None
         self._active_options = plan.options, plan.started_ns
-        self.peers: Callable[[], Sequence[Peer]] = tuple
-        self.leafnodes: Callable[[], Sequence[LeafPeer]] = tuple
-        self.clusters: Callable[[], RemoteClusters | None] = lambda: None
-        self.unreachable_routes: Callable[[], list[str]] = list
+        self._topology = topology
         self.ring = ClosedRing(plan.options.max_closed_clients)
         self._jetstream_stats = b"{}"
         self._has_jetstream = (
@@ -123,7 +99,7 @@ class SystemService:
         )
         source = EventSource(
             server_id=plan.identity.server_id,
-            server_block=self.server_block,
+            server_block=self._server_block,
             statistics=self._encode_statsz,
             account_stats=self._account_stats,
             new_id=unique_id,
@@ -151,12 +127,57 @@ class SystemService:
                 self._system_client.subscribe(account=number, subject=JETSTREAM_STATS, tag=_JETSTREAM_STATS_TAG)
             if enabled_cluster(self._plan.options) or self._plan.options.gateway is not None:
                 self.requests.relay.enable(number, inbox=f"$SYS._INBOX.{unique_id()}")
-            self.events.leafnode_count = lambda account: sum(peer.account == account for peer in self.leafnodes())
+            self.events.leafnode_count = lambda account: sum(
+                peer.account == account for peer in self._topology.leafnodes()
+            )
             self.events.start(number)
             if is_first:
-                nursery.start_soon(run_heartbeat, self.events, name="system events")
+                nursery.start_soon(self._run_heartbeat, name="system events")
         self._serve_accounts()
         return number
+
+    async def _run_heartbeat(self) -> None:
+        while True:
+            due_ns = self.events.tick(now_ns=time.monotonic_ns())
+            await trio.sleep(max(due_ns - time.monotonic_ns(), 0) / 1e9)
+
+    def flush(self, *, from_engine: bool = False) -> None:
+        """Publish queued system events. Set `from_engine` only if all of them originated in the engine."""
+        self.events.flush(now_ns=time.monotonic_ns(), wall_ns=time.time_ns(), from_engine=from_engine)
+
+    def on_authorized(self, handover: Handover, account: str, previous_account: str) -> None:
+        """Queue system events for an authorized client. `previous_account` is empty on its first CONNECT."""
+        if previous_account and previous_account != account:
+            self.events.account_changed(previous_account)
+        self.events.client_connected(handover.cid, account, handover.about)
+
+    def on_leafnode_connected(self, peer: LeafPeer) -> None:
+        """Queue the connect event. Flush it now for a solicited connection, which produces no engine event."""
+        from services.router.leafnodes.client_details import describe_leafnode
+
+        self.events.leafnode_connected(describe_leafnode(peer), solicited=peer.solicited)
+        if peer.solicited:
+            self.flush()
+
+    def on_handshake_failed(self, closed: ClosedConnection) -> None:
+        """Publish the disconnect event for a client that closed before handover."""
+        self.events.client_disconnected(closed)
+        self.flush()
+
+    def on_service_latency(self, event: LatencySampled) -> None:
+        """Publish a service latency metric."""
+        if self._latency_reporter is None:
+            from services.router.system.service_latency import LatencyReporter  # Lazy import: rarely used.
+
+            name = self._connect_handler.config.server_name
+            self._latency_reporter = LatencyReporter(
+                system_client=self._system_client, server_name=name, new_id=unique_id
+            )
+        self._latency_reporter.report(event, now_ns=time.time_ns())
+
+    def on_message_traced(self, event: MessageTraced) -> None:
+        """Publish a message trace event."""
+        self._tracer.report(event, now_ns=time.time_ns())
 
     def attach_siblings(self, siblings: Siblings) -> None:
         """Include the node's other routers in responses and events."""
@@ -185,6 +206,7 @@ class SystemService:
 
     def reload(self, options: Options, *, loaded_ns: int) -> None:
         """Apply options loaded at wall-clock time `loaded_ns`. The CONNECT handler must be updated first."""
+        self._system_client.reload(options.log)
         self.ring.resize(options.max_closed_clients)
         self._serve_accounts()
         self._active_options = options, loaded_ns
@@ -222,7 +244,7 @@ class SystemService:
                 body=self._load_endpoints().encode_reload_result(outcome.error),
             )
 
-    def server_block(self) -> dict[str, Any]:
+    def _server_block(self) -> dict[str, Any]:
         """Build the `server` object for the next system message."""
         cluster = self._connect_handler.config.templates[ListenerKind.CLIENT].cluster
         if cluster != self._info.cluster:
@@ -287,14 +309,14 @@ class SystemService:
             ring=self.ring,
             wall_ns=time.time_ns,
             unique_id=unique_id,
-            peers=self.peers,
-            leafnodes=self.leafnodes,
-            clusters=self.clusters,
+            peers=self._topology.peers,
+            leafnodes=self._topology.leafnodes,
+            clusters=self._topology.clusters,
             known_servers=self.events.known.names,
             reload=self._reloads.start,
             profile=self._start_profile,
             cluster_of=self.events.known.cluster_of,
-            unreachable_routes=lambda: self.unreachable_routes(),
+            unreachable_routes=self._topology.unreachable_routes,
             is_lame_duck=lambda: self.events.is_lame_duck,
             jetstream_stats=lambda: json.loads(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,

@@ -37,7 +37,7 @@ def tls_options(authority: CertificateAuthority, **fields: Any) -> TlsOptions:
 class RunningRouter:
     """A running router with its listener ports and captured log."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, nursery: trio.Nursery) -> None:
         self._logged, self._log_reader = trio.open_memory_channel[tuple[str, str]](100)
         self.ports: dict[str, int] = {}
         sockets = {}
@@ -55,15 +55,16 @@ class RunningRouter:
             node_pid=os.getpid(),
             started_ns=0,
         )
-        self.router = Router(plan, None, build_core(plan, create_logger(plan, None), entropy=os.urandom(ENTROPY_BYTES)))
-        self.router.log._emit = lambda level, text: self._logged.send_nowait((level, text))
+        self.core = build_core(plan, create_logger(plan, None), entropy=os.urandom(ENTROPY_BYTES))
+        self.router = Router(plan, None, self.core, nursery)
+        self.core.log._emit = lambda level, text: self._logged.send_nowait((level, text))
 
     async def next_log(self) -> tuple[str, str]:
         """Return the next (level, message) log entry."""
         return await self._log_reader.receive()
 
     def reload(self, options: Options) -> None:
-        self.router._reload(options, loaded_ns=1)
+        self.router.reload(options, loaded_ns=1)
 
     async def stream(self, name: str = NATS_LISTENER) -> trio.SocketStream:
         return await trio.open_tcp_stream("127.0.0.1", self.ports[name])
@@ -71,14 +72,14 @@ class RunningRouter:
 
 @asynccontextmanager
 async def running(options: Options) -> AsyncIterator[RunningRouter]:
-    router = RunningRouter(options)
     with trio.fail_after(DEADLINE_S):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(router.router.serve)
+            router = RunningRouter(options, nursery)
+            await router.router.run()
             await trio.testing.wait_all_tasks_blocked()
             yield router
             nursery.cancel_scope.cancel()
-    router.router.engine.stop()
+    router.core.engine.stop()
 
 
 class Lines:

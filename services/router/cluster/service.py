@@ -1,0 +1,184 @@
+"""Start and reload the routes and gateways. Their code is imported only if they are configured."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+import trio
+from msgspec import Struct
+
+from services.router.config.compiler import (
+    enabled_cluster,
+    enabled_gateway,
+    has_cluster_name,
+    may_have_peers,
+)
+from services.router.lifecycle.config_manager import ConfigManager
+from services.router.lifecycle.core import RouterCore
+from services.shared.cluster.advertised import AdvertisedCluster
+from services.shared.config.options.node import Options
+from services.shared.process.role_plan import (
+    CLUSTER_LISTENER,
+    GATEWAY_LISTENER,
+    RolePlan,
+)
+
+if TYPE_CHECKING:
+    from services.shared.cluster.gateways.handshake_io import GatewayLayers
+    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+    from services.shared.cluster.gateways.service import GatewayService
+    from services.shared.cluster.routes.backoff import ErrorReporting
+    from services.shared.cluster.routes.engine_transport import EngineRouteTransport
+    from services.shared.cluster.routes.handshake_io import RouteLayers
+    from services.shared.cluster.routes.local_server import LocalServer
+    from services.shared.cluster.routes.peer import Peer
+    from services.shared.cluster.routes.service import RouteService
+    from services.shared.config.options.cluster import ClusterOptions
+
+ROUTES_STARTUP_TIMEOUT_S: Final = 0.5
+"""Maximum wait for routes at startup. Clients queue in the listen backlog meanwhile."""
+
+
+class ClusterLayers(Struct, frozen=True, kw_only=True):
+    """The transport settings of routes and gateways; None where they are disabled."""
+
+    routes: RouteLayers | None
+    gateways: GatewayLayers | None
+
+
+class ClusterService:
+    """Owns a router's routes and gateways. `on_change` receives each new cluster name or URL list."""
+
+    def __init__(
+        self, plan: RolePlan, core: RouterCore, config: ConfigManager, *, on_change: Callable[[AdvertisedCluster], None]
+    ) -> None:
+        self._plan = plan
+        self._engine = core.engine
+        self._numbers = core.numbers
+        self._log = core.log
+        self._config = config
+        self._on_change = on_change
+        self._routes: RouteService | None = None
+        self._route_transport: EngineRouteTransport | None = None
+        self._gateways: GatewayService | None = None
+
+    def peers(self) -> Sequence[Peer]:
+        """Return the connected routes."""
+        return () if self._routes is None else self._routes.mesh.peers
+
+    def remote_clusters(self) -> RemoteClusters | None:
+        """Return the gateway state, or None without gateways."""
+        return None if self._gateways is None else self._gateways.clusters
+
+    def prepare(self, options: Options) -> ClusterLayers:
+        """Load the transport settings without applying them. Raise ValueError for invalid TLS files."""
+        routes, gateways = None, None
+        if (cluster := enabled_cluster(options)) is not None and self._plan.router_number == 1:
+            from services.shared.cluster.routes.engine_transport import build_route_layers
+
+            routes = build_route_layers(cluster)
+        if (gateway := enabled_gateway(options)) is not None:
+            from services.router.cluster.gateways import gateway_layers
+
+            gateways = gateway_layers(gateway)
+        return ClusterLayers(routes=routes, gateways=gateways)
+
+    def start_gateways(self, nursery: trio.Nursery, layers: GatewayLayers) -> GatewayService:
+        """Start the gateways. Call this before `start_routes`, because route INFO carries the gateway URL."""
+        from services.router.cluster.gateways import EngineGatewayTransport, build_gateway_identity, configure_gateway
+        from services.shared.cluster.gateways.remote_clusters import RemoteClusters
+        from services.shared.cluster.gateways.service import GatewayService
+
+        options = self._config.options
+        gateway = enabled_gateway(options)
+        assert gateway is not None, "gateways must be enabled"
+        local = build_gateway_identity(options, gateway, identity=self._plan.identity, ports=self._plan.ports)
+        configured = {remote.name: remote.urls for remote in gateway.gateways}
+        configure_gateway(self._engine, local)
+        self._gateways = GatewayService(
+            RemoteClusters(local, configured=configured, reject_unknown=gateway.reject_unknown),
+            gateway,
+            transport=EngineGatewayTransport(self._engine, options),
+            layers=layers,
+            reporting=_error_reporting(options),
+            log=self._log,
+        )
+        nursery.start_soon(self._gateways.run, self._listener(GATEWAY_LISTENER), name="gateways")
+        return self._gateways
+
+    def start_routes(self, nursery: trio.Nursery, layers: RouteLayers) -> RouteService:
+        """Start accepting and dialing routes."""
+        from services.shared.cluster.routes.engine_transport import EngineRouteTransport, build_pool_config
+        from services.shared.cluster.routes.mesh import Mesh
+        from services.shared.cluster.routes.service import RouteService
+
+        options, directory = self._config.options, self._config.directory
+        cluster = enabled_cluster(options)
+        assert cluster is not None, "clustering must be enabled"
+        mesh = Mesh(
+            self._route_identity(cluster), build_pool_config(cluster, directory.accounts, directory.system_account)
+        )
+        self._route_transport = EngineRouteTransport(self._engine, self._numbers, options, cluster)
+        self._routes = RouteService(
+            mesh,
+            cluster,
+            transport=self._route_transport,
+            layers=layers,
+            reporting=_error_reporting(options),
+            on_change=self._on_change,
+            log=self._log,
+        )
+        self._routes.gateways = self._gateways
+        if not has_cluster_name(options):
+            self._log.info(f"Cluster name is {mesh.name}")
+        nursery.start_soon(self._routes.run, self._listener(CLUSTER_LISTENER), name="routes")
+        return self._routes
+
+    async def wait_for_routes(self) -> None:
+        """Wait until each configured route has been tried once, or until the startup timeout."""
+        if self._routes is not None:
+            with trio.move_on_after(ROUTES_STARTUP_TIMEOUT_S):
+                await self._routes.dialer.tried.wait()
+
+    def reload(self, layers: ClusterLayers) -> None:
+        """Apply the active options and the `layers` prepared from them, and update cluster peers."""
+        options, directory = self._config.options, self._config.directory
+        if self._gateways is not None and layers.gateways is not None:
+            self._gateways.layers = layers.gateways
+        if not may_have_peers(options):
+            return
+        from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
+
+        cluster, routes, transport = enabled_cluster(options), self._routes, self._route_transport
+        pools = build_pool_config(cluster, directory.accounts, directory.system_account)
+        if routes is not None and transport is not None and cluster is not None and layers.routes is not None:
+            local = self._route_identity(cluster)
+            # Close obsolete routes first so that no updates are sent over them.
+            transport.reload(options, cluster, [peer.cid for peer in routes.mesh.peers])
+            routes.reload(local, pools, options=cluster, layers=layers.routes, reporting=_error_reporting(options))
+        register_accounts(self._engine, pools, directory.accounts, directory.system_account, self._numbers)
+
+    def enter_lame_duck(self) -> None:
+        """Tell route peers to stop advertising this server."""
+        if self._routes is not None:
+            self._routes.enter_lame_duck()
+
+    def _route_identity(self, cluster: ClusterOptions) -> LocalServer:
+        from services.router.cluster.routes import build_route_identity
+
+        url = "" if self._gateways is None else self._gateways.clusters.url
+        return build_route_identity(
+            self._config.options, cluster, identity=self._plan.identity, ports=self._plan.ports, gateway_url=url
+        )
+
+    def _listener(self, name: str) -> socket.socket:
+        return socket.socket(fileno=os.dup(self._plan.sockets[name]))
+
+
+def _error_reporting(options: Options) -> ErrorReporting:
+    from services.shared.cluster.routes.backoff import ErrorReporting
+
+    return ErrorReporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports)

@@ -1,0 +1,88 @@
+"""Import and start the leafnode service once the options enable it, at startup or on a reload."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+import trio
+
+from services.router.connections.connect_handler import DeferAuth
+from services.router.lifecycle.core import RouterCore
+from services.shared.cluster.advertised import AdvertisedCluster
+from services.shared.config.options.node import Options
+from services.shared.process.role_plan import (
+    LEAF_LISTENER,
+    RolePlan,
+)
+
+if TYPE_CHECKING:
+    from services.router.auth.directory import AuthDirectory
+    from services.router.leafnodes.registry import LeafPeer
+    from services.router.leafnodes.service import LeafnodeConfig, LeafnodeService
+
+
+class LeafnodeLauncher:
+    """Starts the service at most once and passes it to `on_started`. `cluster` returns the local cluster name."""
+
+    def __init__(
+        self,
+        plan: RolePlan,
+        core: RouterCore,
+        nursery: trio.Nursery,
+        *,
+        cluster: Callable[[], str],
+        defer_auth: DeferAuth,
+        on_started: Callable[[LeafnodeService], None],
+    ) -> None:
+        self._plan = plan
+        self._core = core
+        self._nursery = nursery
+        self._cluster = cluster
+        self._defer_auth = defer_auth
+        self._on_started = on_started
+        self._service: LeafnodeService | None = None
+
+    def peers(self) -> Sequence[LeafPeer]:
+        """Return the established leafnode connections."""
+        return () if self._service is None else tuple(self._service.registry)
+
+    def prepare(self, options: Options, directory: AuthDirectory) -> LeafnodeConfig | None:
+        """Compile the leafnode options, or return None if this router has never had leafnodes enabled."""
+        if (options.leafnodes is None and self._service is None) or self._plan.router_number > 1:
+            return None
+        from services.router.leafnodes.setup import compile_leafnode_config
+
+        return compile_leafnode_config(self._plan, options, directory)
+
+    def apply(self, config: LeafnodeConfig | None) -> None:
+        """Start or reload the service with the result of `prepare`."""
+        if config is None:
+            return
+        if self._service is not None:
+            self._service.reload(config)
+            return
+        from services.router.leafnodes.setup import build_leafnode_service
+
+        self._service = build_leafnode_service(
+            self._plan, self._core, config, cluster=self._cluster, defer_auth=self._defer_auth
+        )
+        self._on_started(self._service)
+        if LEAF_LISTENER in self._plan.sockets:
+            listener = socket.socket(fileno=os.dup(self._plan.sockets[LEAF_LISTENER]))
+            self._nursery.start_soon(self._service.accept, listener, name="leafnodes")
+        self._nursery.start_soon(self._service.dial, name="hubs")
+
+    def cluster_changed(self, advertised: AdvertisedCluster, *, renamed: bool) -> None:
+        """Advertise the cluster's leafnode URLs, and reconnect to hubs if the cluster was renamed."""
+        if self._service is not None:
+            self._service.update_urls(advertised.leaf_urls)
+            if renamed:
+                self._service.on_cluster_renamed()
+
+    def enter_lame_duck(self) -> None:
+        """Stop accepting leafnode connections."""
+        if self._service is not None:
+            self._service.stop_accepting()

@@ -1,0 +1,96 @@
+"""The router's active options and advertised cluster, and the configuration compiled from them."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from services.router.config.api_forwarding import with_api_forwarding
+from services.router.config.compiler import (
+    initial_advertised_cluster,
+)
+from services.router.connections.connect_handler import RouterConfig
+from services.router.lifecycle.core import RouterCore
+from services.router.lifecycle.reload import Reloader
+from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
+from services.shared.config.options.node import Options
+from services.shared.engine.limits import engine_limits
+from services.shared.process.resource_limits import memory_bytes
+from services.shared.process.role_plan import (
+    RolePlan,
+)
+
+if TYPE_CHECKING:
+    from services.router.auth.directory import AuthDirectory
+
+
+class ConfigManager:
+    """Keeps the engine and the CONNECT handler consistent with the options and the advertised cluster."""
+
+    def __init__(self, plan: RolePlan, core: RouterCore) -> None:
+        self._core = core
+        self._options = plan.options
+        self._advertised = initial_advertised_cluster(plan.options, plan.identity)
+        self._forwards_api = False
+
+    @property
+    def options(self) -> Options:
+        return self._options
+
+    @property
+    def directory(self) -> AuthDirectory:
+        return self._core.connect_handler.config.directory
+
+    @property
+    def cluster_name(self) -> str:
+        """The advertised cluster name, which can change while a cluster forms."""
+        return self._advertised.name
+
+    def prepare(self, options: Options) -> RouterConfig:
+        """Compile options without applying them. Raise ValueError if they are invalid."""
+        config = self._core.compile(options, self._advertised)
+        return with_api_forwarding(config, cluster=self.cluster_name) if self._forwards_api else config
+
+    def apply(self, options: Options, config: RouterConfig) -> None:
+        """Activate `options` and the `config` prepared from them, and reauthorize existing clients."""
+        self._options = options
+        self._core.log.debug_enabled, self._core.log.trace_enabled = options.log.debug, options.log.trace
+        self._core.engine.configure(engine_limits(options, memory_bytes=memory_bytes()))
+        self._install(config)
+
+    def forward_api(self) -> None:
+        """Forward JetStream API requests to nats-server from now on, including after reloads."""
+        self._forwards_api = True
+        self._install(self.prepare(self._options))
+
+    def advertise(self, advertised: AdvertisedCluster) -> bool:
+        """Rebuild the INFO templates for a new cluster name or URL list. Return whether the name changed."""
+        core, handler = self._core, self._core.connect_handler
+        renamed = advertised.name != self.cluster_name
+        if configured_cluster(self._options) is not None:
+            self._advertised = advertised
+            templates = core.templates(self._options, self.directory, advertised)
+            handler.config = replace(handler.config, templates=templates)
+        if renamed:
+            # Mappings can be scoped to a cluster name.
+            handler.config = replace(handler.config, mappings=core.compile(self._options, advertised).mappings)
+            for name, mappings in handler.config.mappings.items():
+                core.engine.install_account(core.numbers.number(name), mappings)
+        return renamed
+
+    def enter_lame_duck(self) -> None:
+        """Stop advertising this server's own URLs."""
+        self.advertise(replace(self._advertised, lame_duck=True))
+
+    def _install(self, config: RouterConfig) -> None:
+        core = self._core
+        reloader = Reloader(
+            engine=core.engine,
+            connect_handler=core.connect_handler,
+            numbers=core.numbers,
+            sample=random.sample,
+            log=core.log,
+        )
+        reloader.apply(config)

@@ -1,0 +1,33 @@
+"""The result of the first startup stage, on which the router's other components are built."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from msgspec import Struct
+
+from services.router.auth.directory import AuthDirectory, ListenerKind
+from services.router.connections.connect_handler import ConnectHandler, RouterConfig
+from services.router.connections.counts import ConnectionCounts
+from services.router.connections.info import InfoTemplate
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.cluster.advertised import AdvertisedCluster
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.telemetry.log import Logger
+
+
+class RouterCore(Struct, frozen=True, kw_only=True):
+    """The router components that need no event loop.
+
+    `compile` builds a `RouterConfig` from new options and may raise ValueError. `templates` rebuilds only the INFO
+    templates.
+    """
+
+    log: Logger
+    compile: Callable[[Options, AdvertisedCluster], RouterConfig]
+    templates: Callable[[Options, AuthDirectory, AdvertisedCluster], dict[ListenerKind, InfoTemplate]]
+    numbers: AccountNumbers
+    counts: ConnectionCounts
+    engine: ForwardingEngine
+    connect_handler: ConnectHandler
