@@ -3,22 +3,24 @@
 from __future__ import annotations
 
 import base64
-import re
+import string
 from collections.abc import Mapping
 from typing import Final
+from urllib.parse import quote
 
+import h11
 from msgspec import Struct
 
 from services.router.websocket.upgrade import accept_value
 
 HEAD_BYTES_MAX: Final = 64 << 10
-_STATUS: Final = re.compile(r"HTTP/1\.[01] (\d{3})(?: ([^\r\n]*))?")
+_RESPONSE_START: Final = b"HTTP/1."
 _DEFLATE: Final = "permessage-deflate; server_no_context_takeover; client_no_context_takeover"
 _NO_TAKEOVER: Final = ("server_no_context_takeover", "client_no_context_takeover")
 
 
-class HttpResponseError(ValueError):
-    """The HTTP response is malformed or unexpected."""
+class HttpError(ValueError):
+    """The request is invalid, or the response is malformed or unexpected."""
 
 
 class HttpResponse(Struct, frozen=True, kw_only=True):
@@ -35,65 +37,69 @@ class HttpResponse(Struct, frozen=True, kw_only=True):
         return f"{self.status} {self.reason}".rstrip()[:256]
 
 
-class ResponseParser:
-    """Incremental parser for an HTTP response head."""
+class HttpExchange:
+    """One request and its response head. The caller sends `request`, then passes input to `receive`."""
 
-    __slots__ = ("_received",)
+    __slots__ = ("_connection", "_start", "request")
 
-    def __init__(self) -> None:
-        self._received = b""
+    def __init__(self, method: str, target: str, headers: Mapping[str, str]) -> None:
+        """Raise HttpError if the request cannot be encoded."""
+        self._connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._start = b""
+        fields = [(name.encode(), value.encode()) for name, value in headers.items()]
+        try:
+            request = h11.Request(method=method, target=quote(target, safe=string.punctuation), headers=fields)
+        except h11.LocalProtocolError as error:
+            raise HttpError(f"invalid HTTP request: {error}") from error
+        self.request = self._connection.send(request) + self._connection.send(h11.EndOfMessage())
 
     def receive(self, data: bytes) -> HttpResponse | None:
-        """Return the response once its head is complete. Raise HttpResponseError if it is malformed."""
-        self._received += data
-        head, end, rest = self._received.partition(b"\r\n\r\n")
-        if len(head) > HEAD_BYTES_MAX:
-            raise HttpResponseError(f"HTTP response head is longer than {HEAD_BYTES_MAX} bytes")
-        if not head.startswith(b"HTTP/1."[: len(head)]):
-            raise HttpResponseError(f"expected an HTTP response, got {head[:16]!r}")
-        if not end:
+        """Return the response once its head is complete. Raise HttpError if it is malformed or `data` is empty."""
+        if not data:
+            raise HttpError("connection closed before an HTTP response was received")
+        # h11 waits for a blank line, which a NATS listener dialed by mistake never sends.
+        self._start = (self._start + data)[:16]
+        if not self._start.startswith(_RESPONSE_START[: len(self._start)]):
+            raise HttpError(f"expected an HTTP response, got {self._start!r}")
+        self._connection.receive_data(data)
+        try:
+            event = self._connection.next_event()
+            while isinstance(event, h11.InformationalResponse) and event.status_code != 101:
+                event = self._connection.next_event()
+        except h11.RemoteProtocolError as error:
+            raise HttpError(f"invalid HTTP response: {str(error)[:128]}") from error
+        if not isinstance(event, h11.Response | h11.InformationalResponse):
             return None
-        first, *lines = head.decode("latin-1").split("\r\n")
-        status = _STATUS.fullmatch(first)
-        if status is None:
-            raise HttpResponseError(f"expected an HTTP response, got {first[:40]!r}")
         headers: dict[str, str] = {}
-        for line in lines:
-            name, colon, value = line.partition(":")
-            if not colon:
-                raise HttpResponseError(f"expected an HTTP header, got {line[:40]!r}")
-            headers.setdefault(name.strip().lower(), value.strip())
-        return HttpResponse(status=int(status[1]), reason=status[2] or "", headers=headers, rest=rest)
+        for name, value in event.headers:
+            headers.setdefault(name.decode("ascii"), value.decode("latin-1"))
+        rest, _ = self._connection.trailing_data
+        return HttpResponse(status=event.status_code, reason=event.reason.decode("latin-1"), headers=headers, rest=rest)
 
 
-def encode_tunnel_request(address: str, *, username: str, password: str) -> bytes:
-    """Encode an HTTP CONNECT request for `host:port`."""
-    lines = [f"CONNECT {address} HTTP/1.1", f"Host: {address}"]
+def tunnel_exchange(address: str, *, username: str, password: str) -> HttpExchange:
+    """Start an HTTP CONNECT to `host:port`."""
+    headers = {"Host": address}
     if username:
         credentials = base64.b64encode(f"{username}:{password}".encode()).decode()
-        lines.append(f"Proxy-Authorization: Basic {credentials}")
-    return _encode_head(lines)
+        headers["Proxy-Authorization"] = f"Basic {credentials}"
+    return HttpExchange("CONNECT", address, headers)
 
 
-def encode_upgrade_request(address: str, *, path: str, key: str, compress: bool, no_masking: bool) -> bytes:
-    """Encode a leafnode WebSocket upgrade request. `key` is the Sec-WebSocket-Key."""
-    lines = [
-        f"GET {path}/leafnode HTTP/1.1",
-        f"Host: {address}",
-        "Upgrade: websocket",
-        "Connection: Upgrade",
-        f"Sec-WebSocket-Key: {key}",
-        "Sec-WebSocket-Version: 13",
-    ]
+def upgrade_exchange(address: str, *, path: str, key: str, compress: bool, no_masking: bool) -> HttpExchange:
+    """Start a leafnode WebSocket upgrade. `key` is the Sec-WebSocket-Key."""
+    headers = {
+        "Host": address,
+        "Upgrade": "websocket",
+        "Connection": "Upgrade",
+        "Sec-WebSocket-Key": key,
+        "Sec-WebSocket-Version": "13",
+    }
     if compress:
-        lines.append(f"Sec-WebSocket-Extensions: {_DEFLATE}")
+        headers["Sec-WebSocket-Extensions"] = _DEFLATE
     if no_masking:
-        lines.append("Nats-No-Masking: true")
-    return _encode_head(lines)
-
-
-def _encode_head(lines: list[str]) -> bytes:
-    return "".join(f"{line}\r\n" for line in (*lines, "")).encode()
+        headers["Nats-No-Masking"] = "true"
+    return HttpExchange("GET", f"{path}/leafnode", headers)
 
 
 class UpgradeResult(Struct, frozen=True, kw_only=True):
@@ -104,21 +110,21 @@ class UpgradeResult(Struct, frozen=True, kw_only=True):
 
 
 def validate_upgrade(response: HttpResponse, *, key: str, compress: bool, no_masking: bool) -> UpgradeResult:
-    """Check a response against the arguments given to `encode_upgrade_request`.
+    """Check a response against the arguments given to `upgrade_exchange`.
 
-    Raise HttpResponseError on a mismatch.
+    Raise HttpError on a mismatch.
     """
     headers = response.headers
     if response.status != 101:
-        raise HttpResponseError(f"websocket handshake failed: the hub answered {response.status_text}")
+        raise HttpError(f"websocket handshake failed: the hub answered {response.status_text}")
     if headers.get("upgrade", "").lower() != "websocket" or "upgrade" not in headers.get("connection", "").lower():
-        raise HttpResponseError("websocket handshake failed: response is not a WebSocket upgrade")
+        raise HttpError("websocket handshake failed: response is not a WebSocket upgrade")
     if headers.get("sec-websocket-accept") != accept_value(key):
-        raise HttpResponseError("websocket handshake failed: invalid Sec-WebSocket-Accept")
+        raise HttpError("websocket handshake failed: invalid Sec-WebSocket-Accept")
     extension = headers.get("sec-websocket-extensions", "").lower()
     compressed = "permessage-deflate" in extension
     if compressed and not (compress and all(parameter in extension for parameter in _NO_TAKEOVER)):
-        raise HttpResponseError(f"websocket handshake failed: extension {extension[:128]!r} was not requested")
+        raise HttpError(f"websocket handshake failed: extension {extension[:128]!r} was not requested")
     return UpgradeResult(
         compress=compressed, no_masking=no_masking and headers.get("nats-no-masking", "").lower() == "true"
     )

@@ -1,25 +1,18 @@
 """Transport to a hub: TCP, optional HTTP proxy, TLS and WebSocket, each with its own timeout.
 
-Upgrades negotiated through INFO are driven by `connector`.
+Upgrades negotiated through INFO are driven by `connector`. `http_handshake` is imported on first use, because most
+remotes need no HTTP.
 """
 
 from __future__ import annotations
 
 import base64
 import os
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote, urlsplit
 
 import trio
 
-from services.router.leafnodes.http_handshake import (
-    HttpResponse,
-    HttpResponseError,
-    ResponseParser,
-    encode_tunnel_request,
-    encode_upgrade_request,
-    validate_upgrade,
-)
 from services.shared.config.options.leafnodes import RemoteOptions, RemoteProxyOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.host_port import is_ip_address
@@ -27,6 +20,9 @@ from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketParams, WebsocketSession
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls import ByteStream, TlsClient, TlsError, TlsHandshakeError, build_tls_client, send_all
+
+if TYPE_CHECKING:
+    from services.router.leafnodes.http_handshake import HttpExchange, HttpResponse
 
 _READ_BYTES: Final = 4096
 _PROXY_PORTS: Final = {"http": 80}
@@ -91,14 +87,16 @@ async def connect(remote: RemoteOptions, url: LeafUrl) -> tuple[trio.socket.Sock
 
 async def upgrade(stream: LayeredStream, remote: RemoteOptions, url: LeafUrl) -> bool:
     """Upgrade to WebSocket and return whether compression was negotiated. Raise DialError on failure."""
+    from services.router.leafnodes.http_handshake import HttpError, upgrade_exchange, validate_upgrade
+
     key = base64.b64encode(os.urandom(16)).decode()
     compress, no_masking = remote.ws_compression, remote.ws_no_masking
-    request = encode_upgrade_request(url.address, path=url.path, key=key, compress=compress, no_masking=no_masking)
     try:
+        exchange = upgrade_exchange(url.address, path=url.path, key=key, compress=compress, no_masking=no_masking)
         with trio.move_on_after(remote.dial_timeout_ns / 1e9) as timeout:
-            response = await _send_request(stream.transport, request)
+            response = await _send_request(stream.transport, exchange)
             negotiated = validate_upgrade(response, key=key, compress=compress, no_masking=no_masking)
-    except (HttpResponseError, TlsError) as error:
+    except (HttpError, TlsError) as error:
         raise DialError(str(error)) from error
     except OSError as error:
         raise DialError(format_os_error(error)) from error
@@ -127,14 +125,16 @@ async def _dial(host: str, port: int, *, timeout_s: float) -> trio.socket.Socket
 
 
 async def _open_tunnel(stream: ByteStream, proxy: RemoteProxyOptions, url: LeafUrl) -> bytes:
+    from services.router.leafnodes.http_handshake import HttpError, tunnel_exchange
+
     parts = urlsplit(proxy.url)
     username, password = (
         proxy.username or unquote(parts.username or ""),
         proxy.password or unquote(parts.password or ""),
     )
     try:
-        response = await _send_request(stream, encode_tunnel_request(url.address, username=username, password=password))
-    except HttpResponseError as error:
+        response = await _send_request(stream, tunnel_exchange(url.address, username=username, password=password))
+    except HttpError as error:
         raise DialError(f"proxy CONNECT failed: {error}") from error
     except OSError as error:
         raise DialError(f"proxy CONNECT failed: {format_os_error(error)}") from error
@@ -143,15 +143,11 @@ async def _open_tunnel(stream: ByteStream, proxy: RemoteProxyOptions, url: LeafU
     return response.rest
 
 
-async def _send_request(stream: ByteStream, request: bytes) -> HttpResponse:
-    """Send an HTTP request and read the response head. May raise HttpResponseError, OSError or TlsError."""
-    await send_all(stream, request)
-    reader = ResponseParser()
+async def _send_request(stream: ByteStream, exchange: HttpExchange) -> HttpResponse:
+    """Send an HTTP request and read the response head. May raise HttpError, OSError or TlsError."""
+    await send_all(stream, exchange.request)
     while True:
-        data = await stream.recv(_READ_BYTES)
-        if not data:
-            raise HttpResponseError("connection closed before an HTTP response was received")
-        response = reader.receive(data)
+        response = exchange.receive(await stream.recv(_READ_BYTES))
         if response is not None:
             return response
 
