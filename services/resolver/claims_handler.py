@@ -128,12 +128,12 @@ class ClaimsHandler:
     def merge(self, packed: str) -> Mapping[str, str]:
         """Merge one line of a peer's PACK response and return the changes. The more recently issued JWT wins."""
         account, _, token = packed.partition("|")
-        theirs, ours = _try_decode(token), _try_decode(self._store.tokens.get(account, ""))
-        if ours is not None and ours.issuer not in self._operators.issuers:
-            ours = None  # left over from a different operator
-        if theirs is None or theirs.subject != account or (ours is not None and ours.issued_s > theirs.issued_s):
+        remote, local = _try_decode(token), _try_decode(self._store.tokens.get(account, ""))
+        if local is not None and local.issuer not in self._operators.issuers:
+            local = None  # left over from a different operator
+        if remote is None or remote.subject != account or (local is not None and local.issued_s > remote.issued_s):
             return {}
-        if ours is not None and ours.issued_s == theirs.issued_s and ours.token_id >= theirs.token_id:
+        if local is not None and local.issued_s == remote.issued_s and local.token_id >= remote.token_id:
             return {}
         return self.store_jwt(token, expected_account=account).changes
 

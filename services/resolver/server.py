@@ -73,7 +73,9 @@ class Resolver:
         self._dialer = LinkDialer(plan, log)
         self._link = RouterLink(self._dialer, subjects, on_connect=self._refresh_identity)
         self._relay = self._make_relay() if plan.is_separate else None
-        self._lookups = PeerLookups(self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply))
+        self._peer_lookups = PeerLookups(
+            self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply)
+        )
         self._url_lookups = _create_url_lookups(operators, log) if operators.url else None
         self._pack_received = trio.Event()
         self._pack_deadline = 0.0
@@ -230,7 +232,7 @@ class Resolver:
             if account in self._activator.accounts and not is_expired:
                 continue
             if fetch and (not token or is_expired):
-                token = await (self._url_lookups or self._lookups).find(account, timeout_s=self._timeout_s)
+                token = await (self._url_lookups or self._peer_lookups).find(account, timeout_s=self._timeout_s)
                 if token and (error := self._handler.store_jwt(token, expected_account=account).error):
                     self._log.warn(f"Rejected fetched JWT for account {account}: {error}")
                     continue
@@ -275,7 +277,7 @@ class Resolver:
 
     def _dispatch(self, message: Message) -> ClaimsResult | None:
         """Return the result of a request that may modify the store. Respond to read-only requests immediately."""
-        if self._lookups.on_message(message):
+        if self._peer_lookups.on_message(message):
             return None
         subject, body = message.subject, message.body
         match subject.split("."):

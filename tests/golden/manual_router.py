@@ -1,6 +1,4 @@
-"""A router without threads, sockets or clocks: the real configuration and CONNECT handling on a manually driven
-engine.
-"""
+"""The real configuration and CONNECT handling on a manually driven engine, without threads, sockets or clocks."""
 
 from __future__ import annotations
 
@@ -45,19 +43,19 @@ class ManualRouter:
     def __init__(self, config: str, *, chunk_bytes: int = 1 << 20) -> None:
         flags = FlagOverrides(config_file="server.conf")
         options = load_options(flags=flags, environ={}, read_file=lambda _: config.encode()).options
-        rules = compile_router_config(
+        compiled = compile_router_config(
             options, identity=IDENTITY, ports={"nats": PORT}, synthetic_secret="S" * 56, git_commit=""
         )
         self.log_lines: list[str] = []
         log = Logger(lambda level, text: self.log_lines.append(f"[{level}] {text}"), debug=False, trace=False)
         self.engine = ManualEngine(engine_limits(options, memory_bytes=MEMORY_BYTES), seed=1)
-        numbers, census = AccountNumbers(), ConnectionCounts()
-        for name in rules.directory.accounts:
-            self.engine.install_account(numbers.number(name), rules.mappings.get(name))
-        install_imports(self.engine, numbers, server_name=rules.server_name, before={}, after=rules.imports)
+        numbers, counts = AccountNumbers(), ConnectionCounts()
+        for name in compiled.directory.accounts:
+            self.engine.install_account(numbers.number(name), compiled.mappings.get(name))
+        install_imports(self.engine, numbers, server_name=compiled.server_name, before={}, after=compiled.imports)
         permissions: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
         self.connect_handler = ConnectHandler(
-            engine=self.engine, config=rules, numbers=numbers, permission_cache=permissions, counts=census, log=log
+            engine=self.engine, config=compiled, numbers=numbers, permission_cache=permissions, counts=counts, log=log
         )
         self.chunk_bytes = chunk_bytes
 
@@ -67,10 +65,12 @@ class ManualRouter:
         cid = self.engine.next_cid()
         head, rest = listener.info
         info = head + str(cid).encode() + b',"client_ip":"127.0.0.1"' + rest
-        arrival = AcceptInfo(listener=listener.number, ip="127.0.0.1", port=50_000 + cid, nonce=b"", at_ns=1)
-        welcome = listener.initial_handover.as_mapping() | {"cid": cid}
+        accept_info = AcceptInfo(listener=listener.number, ip="127.0.0.1", port=50_000 + cid, nonce=b"", at_ns=1)
+        handover = listener.initial_handover.as_mapping() | {"cid": cid}
         self.engine._engine.open(
-            welcome, info, (arrival.listener, arrival.ip, arrival.port, arrival.nonce, arrival.at_ns)
+            handover,
+            info,
+            (accept_info.listener, accept_info.ip, accept_info.port, accept_info.nonce, accept_info.at_ns),
         )
         return ManualClient(self, cid)
 
@@ -88,8 +88,8 @@ class ManualRouter:
 
     def _handle_event(self, event: Event) -> None:
         match event:
-            case ConnectReceived(cid, arguments, arrival):
-                self.connect_handler.handle_connect(cid, arguments, arrival)
+            case ConnectReceived(cid, arguments, accept_info):
+                self.connect_handler.handle_connect(cid, arguments, accept_info)
             case ConnectionClosed(cid):
                 self.connect_handler.remove(cid)
             case ClientInfoReceived(cid, text) if not is_json(text):

@@ -40,7 +40,7 @@ async def record(path: Path) -> bool:
     return after != before
 
 
-async def replay(transcript: Transcript, connections: TranscriptPlayer) -> list[Step | str]:
+async def replay(transcript: Transcript, player: TranscriptPlayer) -> list[Step | str]:
     """Return the transcript's lines with newly recorded expectations after each send."""
     lines: list[Step | str] = []
     for position, line in enumerate(transcript.lines):
@@ -48,11 +48,11 @@ async def replay(transcript: Transcript, connections: TranscriptPlayer) -> list[
             lines.append(line)
         elif line.sends:
             lines.append(line)
-            await connections.client(line.connection)
-            await connections.send(line)
+            await player.client(line.connection)
+            await player.send(line)
             old = expectations_after(transcript, position)
-            for name, item in await connections.drain():
-                lines.append(build_expectation(name, item, old, connections.bindings))
+            for name, item in await player.drain():
+                lines.append(build_expectation(name, item, old, player.bindings))
     return lines
 
 

@@ -28,10 +28,10 @@ async def replay(server_kind: ServerKind, path: Path) -> None:
     transcript = parse_transcript(path.read_text(), name=path.name)
     async with AsyncExitStack() as stack:
         server = await stack.enter_async_context(running_server(server_kind, config=transcript.config))
-        connections = TranscriptPlayer(server, stack)
+        player = TranscriptPlayer(server, stack)
         for step in transcript.steps:
-            await (connections.send(step) if step.sends else connections.expect(step))
-        await connections.expect_silence()
+            await (player.send(step) if step.sends else player.expect(step))
+        await player.expect_silence()
 
 
 @pytest.mark.parametrize("path", transcript_paths(), ids=lambda path: path.stem)

@@ -42,7 +42,7 @@ class TranscriptPlayer:
 @pytest.mark.parametrize("path", transcript_paths(), ids=lambda path: path.stem)
 def test_manual_engine_matches_transcript(path: Path, chunk_bytes: int) -> None:
     transcript = parse_transcript(path.read_text(), name=path.name)
-    connections = TranscriptPlayer(ManualRouter(transcript.config, chunk_bytes=chunk_bytes))
+    player = TranscriptPlayer(ManualRouter(transcript.config, chunk_bytes=chunk_bytes))
     for step in transcript.steps:
-        connections.play(step)
-    connections.expect_silence()
+        player.play(step)
+    player.expect_silence()

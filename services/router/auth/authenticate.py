@@ -330,8 +330,8 @@ def _with_warning(result: AuthResult, warning: str) -> AuthResult:
     if not warning or isinstance(result, AwaitAccount):
         return result
     if isinstance(result, CheckPassword):
-        then = replace(result.on_success, warning=warning)
-        return replace(result, on_success=then, on_failure=replace(result.on_failure, warning=warning))
+        on_success = replace(result.on_success, warning=warning)
+        return replace(result, on_success=on_success, on_failure=replace(result.on_failure, warning=warning))
     return replace(result, warning=warning)
 
 

@@ -14,5 +14,5 @@ class MalformedConnectError(AuthError):
     """
 
 
-class AuthConfigError(AuthError, ValueError):
+class AuthConfigError(AuthError):
     """Authentication options conflict, so the server cannot start. The message is shown to the operator."""

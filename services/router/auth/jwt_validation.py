@@ -93,31 +93,31 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
         account = _issuer_account(claims, directory)
         account_claims = account.claims
         assert account_claims is not None, "accounts of trusted operators have claims"
-        grants = _resolve_grants(claims, account_claims, account=account, strict=directory.strict)
+        limits = _resolve_limits(claims, account_claims, account=account, strict=directory.strict)
         if account_claims.expires_s and now_s > account_claims.expires_s:
             raise AccountExpiredError(account.name)
-        if grants.bearer and account_claims.disallow_bearer:
+        if limits.bearer and account_claims.disallow_bearer:
             raise InvalidJwtError("Account does not allow bearer tokens")
         if is_revoked(claims, account_claims):
             raise JwtRevokedError("User authentication revoked")
-        if not grants.allows_address(address):
+        if not limits.allows_address(address):
             raise InvalidJwtError(f"Bad src Ip {address}")
-        expires_ns, text = _earliest_expiry(claims, account_claims, grants, now_ns=now_ns)
+        expires_ns, text = _earliest_expiry(claims, account_claims, limits, now_ns=now_ns)
         return User(
             kind=UserKind.JWT,
             name=claims.subject,
             account=account.name,
-            permissions=grants.permissions or account_claims.permissions,
-            connection_types=_connection_types(grants),
-            proxy_required=grants.proxy_required,
+            permissions=limits.permissions or account_claims.permissions,
+            connection_types=_connection_types(limits),
+            proxy_required=limits.proxy_required,
             credentials=JwtCredentials(
                 jwt=jwt,
                 issuer=claims.issuer,
                 name=claims.name,
                 tags=claims.tags,
-                bearer=grants.bearer,
-                max_payload_bytes=grants.max_payload_bytes,
-                max_subscriptions=grants.max_subscriptions,
+                bearer=limits.bearer,
+                max_payload_bytes=limits.max_payload_bytes,
+                max_subscriptions=limits.max_subscriptions,
                 expires_ns=expires_ns,
                 expiry_error=text,
             ),
@@ -143,7 +143,7 @@ def _issuer_account(claims: Claims, directory: AuthDirectory) -> Account:
     return account
 
 
-def _resolve_grants(claims: Claims, account_claims: AccountClaims, *, account: Account, strict: bool) -> UserLimits:
+def _resolve_limits(claims: Claims, account_claims: AccountClaims, *, account: Account, strict: bool) -> UserLimits:
     """Return the user's permissions and limits, from the JWT or from the template of a scoped signing key."""
     if claims.issuer == account.name and not strict:
         return parse_user_limits(claims.nats, version=claims.version)
@@ -158,25 +158,25 @@ def _resolve_grants(claims: Claims, account_claims: AccountClaims, *, account: A
     return parse_user_limits(expand_template(template, claims, account=account), version=claims.version)
 
 
-def _connection_types(grants: UserLimits) -> frozenset[ConnectionType]:
+def _connection_types(limits: UserLimits) -> frozenset[ConnectionType]:
     """Return the recognized connection types. Reject a JWT that lists only unknown ones."""
-    known = frozenset(ConnectionType[name] for name in grants.connection_types if name in ConnectionType.__members__)
-    if grants.connection_types and not known:
+    known = frozenset(ConnectionType[name] for name in limits.connection_types if name in ConnectionType.__members__)
+    if limits.connection_types and not known:
         raise InvalidJwtError("Connection type not allowed")
     return known
 
 
 def _earliest_expiry(
-    claims: Claims, account: AccountClaims, grants: UserLimits, *, now_ns: int
+    claims: Claims, account: AccountClaims, limits: UserLimits, *, now_ns: int
 ) -> tuple[int | None, str]:
     """Return the earliest expiry time and the error to send when it is reached."""
     expiries = [(claims.expires_s * SECOND_NS, errors.USER_AUTHENTICATION_EXPIRED)] if claims.expires_s else []
     if account.expires_s:
         expiries.append((account.expires_s * SECOND_NS, errors.ACCOUNT_AUTHENTICATION_EXPIRED))
-    if grants.times:
+    if limits.times:
         from services.router.auth.time_windows import window_end_ns  # Lazy import: rarely used.
 
-        end_ns = window_end_ns(grants, now_ns=now_ns)
+        end_ns = window_end_ns(limits, now_ns=now_ns)
         if end_ns is None:
             raise InvalidJwtError("Outside connect times")
         expiries.append((end_ns, errors.USER_AUTHENTICATION_EXPIRED))

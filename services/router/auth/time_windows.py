@@ -12,15 +12,15 @@ from services.shared.identity.user_limits import UserLimits
 SECOND_NS: Final = 1_000_000_000
 
 
-def window_end_ns(grants: UserLimits, *, now_ns: int) -> int | None:
+def window_end_ns(limits: UserLimits, *, now_ns: int) -> int | None:
     """Return the end of the current window, or None outside all windows. The time zone defaults to the server's."""
     try:
-        zone = ZoneInfo(grants.times_location) if grants.times_location else None
+        zone = ZoneInfo(limits.times_location) if limits.times_location else None
     except (ZoneInfoNotFoundError, ValueError, OSError):  # OSError: the name is a directory
-        raise ClaimsError(f"unknown time zone {grants.times_location}") from None
+        raise ClaimsError(f"unknown time zone {limits.times_location}") from None
     now = datetime.fromtimestamp(now_ns / SECOND_NS, tz=zone)
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
-    for window in grants.times:
+    for window in limits.times:
         start, end = (midnight + timedelta(seconds=second) for second in (window.start_s, window.end_s))
         if start > end:
             end += timedelta(days=1)

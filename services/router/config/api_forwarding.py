@@ -1,5 +1,6 @@
-"""Service imports that forward JetStream API requests to nats-server, which subscribes to them only in the system
-account.
+"""Service imports that forward JetStream API requests to nats-server.
+
+nats-server subscribes to them only in the system account.
 """
 
 from __future__ import annotations

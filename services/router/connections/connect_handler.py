@@ -218,12 +218,12 @@ class ConnectHandler:
             self.expiries.cancel(cid)
         return self._pending.pop(cid, None)
 
-    def handle_connect(self, cid: int, arguments: bytes, arrival: AcceptInfo | None) -> None:
+    def handle_connect(self, cid: int, arguments: bytes, accept_info: AcceptInfo | None) -> None:
         """Handle a first or repeated CONNECT.
 
-        `arrival` is set for the first CONNECT on a connection the engine accepted.
+        `accept_info` is set for the first CONNECT on a connection the engine accepted.
         """
-        client = client_from_accept(cid, arrival) if arrival is not None else self._pending.get(cid)
+        client = client_from_accept(cid, accept_info) if accept_info is not None else self._pending.get(cid)
         metadata: ConnectionMetadata | None = None
         if client is None:
             views = self._engine.views.connections([cid])

@@ -149,17 +149,17 @@ class PendingClient(Struct, frozen=True, kw_only=True):
         return log_prefix(ip=self.ip, port=self.port, cid=self.cid, websocket=self.listener is ListenerKind.WEBSOCKET)
 
 
-def client_from_accept(cid: int, arrival: AcceptInfo) -> PendingClient:
+def client_from_accept(cid: int, accept_info: AcceptInfo) -> PendingClient:
     """Create the pending state for a connection that the engine accepted."""
-    listener = LISTENERS_BY_ID[arrival.listener]
+    listener = LISTENERS_BY_ID[accept_info.listener]
     return PendingClient(
         cid=cid,
         listener=listener,
         connection_type=CONNECTION_TYPES[listener],
-        ip=arrival.ip,
-        port=arrival.port,
-        nonce=arrival.nonce,
-        started_ns=arrival.at_ns,
+        ip=accept_info.ip,
+        port=accept_info.port,
+        nonce=accept_info.nonce,
+        started_ns=accept_info.at_ns,
     )
 
 

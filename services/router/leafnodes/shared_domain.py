@@ -1,4 +1,4 @@
-"""Lets a leafnode use the streams of a hub with which it shares the JetStream domain and the system account.
+"""Let a leafnode use the streams of a hub with which it shares the JetStream domain and the system account.
 
 Normally `$JS.API.>`, `$KV.>` and `$OBJ.>` are denied on a leafnode connection. The leafnode asks for sharing on its
 system account connection. The hub then lifts the incoming deny on all connections of that server and says so on each;

@@ -41,7 +41,7 @@ class TlsMode(Struct, frozen=True, kw_only=True):
 
 
 TLS_FIRST: Final = TlsMode(handshake_first_ns=0)
-"""TLS before any protocol data, as on routes, gateways and WebSocket."""
+"""TLS before any protocol data, as on the WebSocket listener."""
 
 
 class Progress(Struct, frozen=True, kw_only=True):

@@ -1,5 +1,6 @@
-"""Accept role links, from the supervisor's rendezvous socket or from separately started roles, and hand them to the
-engine.
+"""Accept role links and hand them to the engine.
+
+They arrive over the supervisor's rendezvous socket or from separately started roles.
 """
 
 from __future__ import annotations
@@ -175,9 +176,7 @@ class RoleLinks:
         return True
 
     def is_role(self, cid: int) -> bool:
-        """Return whether a link carries only a role's own requests, as opposed to traffic from another router's
-        clients.
-        """
+        """Return whether a link carries only a role's own requests, and no traffic from another router's clients."""
         return cid in self._roles and _kind_of(self._roles[cid]) == "link"
 
     def log_prefix(self, cid: int) -> str:

@@ -32,7 +32,7 @@ class SystemClient:
         self._options = options
 
     def subscribe(self, *, account: int, subject: str, tag: int) -> None:
-        """Subscribe to `subject`. Messages arrive as `deliver` events with `tag`."""
+        """Subscribe to `subject`. Messages arrive as `Delivery` events with `tag`."""
         if self._options.trace_verbose:
             self._log.trace(f"{PREFIX} [SUB {subject}  {tag}]")
         self._engine.subscribe(account=account, subject=subject.encode(), tag=tag)

@@ -87,7 +87,7 @@ class LatencyReporter:
         self._new_id = new_id
 
     def report(self, event: LatencySampled, *, now_ns: int) -> None:
-        """Publish the metric for a `served` engine event. `now_ns` is wall-clock time."""
+        """Publish the metric for one sampled request. `now_ns` is wall-clock time."""
         requestor, responder = event.requestor, event.responder
         measurement = Measurement(
             status=event.status,

@@ -35,7 +35,7 @@ class Tracer:
         self._server = server
 
     def report(self, event: MessageTraced, *, now_ns: int) -> None:
-        """Publish the trace for a `traced` engine event. `now_ns` is wall-clock time."""
+        """Publish the trace of one message. `now_ns` is wall-clock time."""
         message = TracedMessage(
             account=self._numbers.name(event.account),
             subject=_decode(event.subjects.published),
