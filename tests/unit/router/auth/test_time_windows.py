@@ -26,12 +26,20 @@ def at(hour: int, day: int = 10) -> int:
         ("UTC", 12, None),
         ("Europe/Berlin", 8, at(11)),
         ("UTC", 23, at(2, day=11)),
+        ("UTC", 0, at(2)),
+        ("UTC", 1, at(2)),
+        ("UTC", 2, None),
     ],
 )
 def test_window_end(location: str, hour: int, end: int | None) -> None:
     windows = (TimeRange(start_s=8 * HOUR_S, end_s=12 * HOUR_S), TimeRange(start_s=22 * HOUR_S, end_s=2 * HOUR_S))
     grants = UserLimits(times=windows, times_location=location)
     assert window_end_ns(grants, now_ns=at(hour)) == end
+
+
+def test_overlapping_windows_end_with_the_latest() -> None:
+    windows = (TimeRange(start_s=8 * HOUR_S, end_s=12 * HOUR_S), TimeRange(start_s=9 * HOUR_S, end_s=17 * HOUR_S))
+    assert window_end_ns(UserLimits(times=windows, times_location="UTC"), now_ns=at(10)) == at(17)
 
 
 def test_unknown_time_zone_is_rejected() -> None:
