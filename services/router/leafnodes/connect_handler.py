@@ -205,7 +205,7 @@ class LeafConnectHandler:
             remote_ip=peer.ip,
             listener=authorized.listener,
             connection_type=authorized.connection_type,
-            proxy_key="",
+            proxy_key=authorized.proxy_key,
         )
         return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._wall_ns())
 
