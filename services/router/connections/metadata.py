@@ -43,6 +43,8 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     account: str = ""
     """Empty if the connection was never bound to an account."""
     protocol: int = field(name="proto", default=0)
+    socket_ip: str = ""
+    """See `PendingClient.socket_ip`."""
     nonce: str = ""
     name: str = ""
     lang: str = ""
@@ -71,6 +73,11 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     max_payload_bytes: int | None = field(name="payload_max", default=None)
 
     __repr__ = repr_without("jwt")
+
+    @property
+    def auth_ip(self) -> str:
+        """The address to check against a JWT's `src` claim."""
+        return self.socket_ip or self.ip
 
     @property
     def public_jwt(self) -> str:
@@ -122,6 +129,8 @@ class PendingClient(Struct, frozen=True, kw_only=True):
     port: int
     nonce: bytes
     started_ns: int
+    socket_ip: str = ""
+    """The socket's peer address, if `ip` came from X-Forwarded-For. Any client can set that header."""
     certificate: PeerCertificate | None = None
     tls_version: str = ""
     tls_cipher: str = ""
@@ -132,13 +141,18 @@ class PendingClient(Struct, frozen=True, kw_only=True):
     account: str = ""
 
     @property
+    def auth_ip(self) -> str:
+        """The address to check against a JWT's `src` claim."""
+        return self.socket_ip or self.ip
+
+    @property
     def auth_context(self) -> AuthContext:
         """The connection details needed for authentication."""
         return AuthContext(
             listener=self.listener,
             connection_type=self.connection_type,
             nonce=self.nonce,
-            remote_ip=self.ip,
+            remote_ip=self.auth_ip,
             certificate=self.certificate,
             tls=bool(self.tls_version),
             proxy_key=self.proxy_key,
@@ -213,6 +227,7 @@ def pending_metadata(client: PendingClient) -> ConnectionMetadata:
 def _base_metadata(client: PendingClient, connect_options: ConnectOptions) -> ConnectionMetadata:
     return ConnectionMetadata(
         ip=client.ip,
+        socket_ip=client.socket_ip,
         port=client.port,
         started_ns=client.started_ns,
         listener=client.listener,
@@ -244,6 +259,7 @@ def client_from_metadata(cid: int, metadata: ConnectionMetadata) -> PendingClien
         listener=metadata.listener,
         connection_type=metadata.connection_type,
         ip=metadata.ip,
+        socket_ip=metadata.socket_ip,
         port=metadata.port,
         nonce=metadata.nonce.encode(),
         started_ns=metadata.started_ns,

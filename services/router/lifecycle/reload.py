@@ -94,7 +94,7 @@ class Reloader:
                 subject=metadata.username,
                 issuer=metadata.issuer,
                 account=metadata.account,
-                remote_ip=metadata.ip,
+                remote_ip=metadata.auth_ip,
                 listener=metadata.listener,
                 connection_type=metadata.connection_type,
                 proxy_key=metadata.proxy_key,

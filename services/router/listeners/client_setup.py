@@ -117,6 +117,7 @@ class ClientSetup:
         return replace(
             client,
             ip=layers.client_ip or client.ip,
+            socket_ip=client.ip if layers.client_ip else "",
             certificate=layers.certificate,
             tls_version=layers.tls_version,
             tls_cipher=layers.tls_cipher,
@@ -149,7 +150,7 @@ class ClientSetup:
         """Pass an upgraded WebSocket connection to the leafnode service."""
         assert self.leafnodes is not None, "leafnode upgrade accepted while leafnodes are disabled"
         stream.start_websocket(WebsocketSession(websocket.native_options))
-        await self.leafnodes.handle_websocket(stream, client.ip, client.port, ws_compressed=websocket.compress)
+        await self.leafnodes.handle_websocket(stream, client.auth_ip, client.port, ws_compressed=websocket.compress)
 
     def hand_over(
         self,
