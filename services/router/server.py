@@ -19,9 +19,9 @@ from services.router.config.compiler import (
 from services.router.connections.info_updates import broadcast_info
 from services.router.engine_events import EventDispatcher
 from services.router.leafnodes.launcher import LeafnodeLauncher
-from services.router.lifecycle.config_manager import ConfigManager
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.lame_duck import evict_clients
+from services.router.lifecycle.live_config import LiveConfig
 from services.router.lifecycle.shutdown import close_clients
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
@@ -80,7 +80,7 @@ class Router:
         self._streams_ready = trio.Event()
         engine, handler, log = core.engine, core.connect_handler, core.log
 
-        self._config = config = ConfigManager(plan, core)
+        self._config = config = LiveConfig(plan, core)
         self._lookup = AccountLookup(self._request_account, lambda: config.directory)
         deferred_auth = DeferredAuth(nursery, self._lookup, on_done=lambda: self._system.flush())
         self._cluster = ClusterService(plan, core, config, on_change=self._cluster_changed)

@@ -16,8 +16,8 @@ from services.router.config.compiler import (
     has_cluster_name,
     may_have_peers,
 )
-from services.router.lifecycle.config_manager import ConfigManager
 from services.router.lifecycle.core import RouterCore
+from services.router.lifecycle.live_config import LiveConfig
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import (
@@ -53,7 +53,7 @@ class ClusterService:
     """Owns a router's routes and gateways. `on_change` receives each new cluster name or URL list."""
 
     def __init__(
-        self, plan: RolePlan, core: RouterCore, config: ConfigManager, *, on_change: Callable[[AdvertisedCluster], None]
+        self, plan: RolePlan, core: RouterCore, config: LiveConfig, *, on_change: Callable[[AdvertisedCluster], None]
     ) -> None:
         self._plan = plan
         self._engine = core.engine

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
 
 
-class ConfigManager:
+class LiveConfig:
     """Keeps the engine and the CONNECT handler consistent with the options and the advertised cluster."""
 
     def __init__(self, plan: RolePlan, core: RouterCore) -> None:
