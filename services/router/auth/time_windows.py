@@ -12,18 +12,22 @@ from services.shared.identity.user_limits import UserLimits
 SECOND_NS: Final = 1_000_000_000
 
 
-def window_end_ns(grants: UserLimits, *, now_ns: int) -> int | None:
-    """Return the end of the current window, or None outside all windows. The time zone defaults to the server's."""
+def window_end_ns(limits: UserLimits, *, now_ns: int) -> int | None:
+    """Return the latest end of the open windows, or None if none is open. The time zone defaults to the server's."""
     try:
-        zone = ZoneInfo(grants.times_location) if grants.times_location else None
+        zone = ZoneInfo(limits.times_location) if limits.times_location else None
     except (ZoneInfoNotFoundError, ValueError, OSError):  # OSError: the name is a directory
-        raise ClaimsError(f"unknown time zone {grants.times_location}") from None
+        raise ClaimsError(f"unknown time zone {limits.times_location}") from None
     now = datetime.fromtimestamp(now_ns / SECOND_NS, tz=zone)
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
-    for window in grants.times:
+    ends_ns = []
+    for window in limits.times:
         start, end = (midnight + timedelta(seconds=second) for second in (window.start_s, window.end_s))
-        if start > end:
-            end += timedelta(days=1)
+        if start > end:  # spans midnight
+            if now < end:
+                start -= timedelta(days=1)
+            else:
+                end += timedelta(days=1)
         if start < now < end:
-            return int(end.timestamp()) * SECOND_NS
-    return None
+            ends_ns.append(int(end.timestamp()) * SECOND_NS)
+    return max(ends_ns, default=None)

@@ -16,7 +16,11 @@ from services.router.auth.directory import ListenerKind
 from services.router.auth.nonces import encode_nonce
 from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.connections.connect_handler import ConnectHandler
-from services.router.connections.metadata import CONNECTION_TYPES, PendingClient, encode_pending_metadata
+from services.router.connections.metadata import (
+    CONNECTION_TYPES,
+    PendingClient,
+    pending_metadata,
+)
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.layers import TlsSession, WebsocketParams, WebsocketSession
@@ -113,6 +117,7 @@ class ClientSetup:
         return replace(
             client,
             ip=layers.client_ip or client.ip,
+            socket_ip=client.ip if layers.client_ip else "",
             certificate=layers.certificate,
             tls_version=layers.tls_version,
             tls_cipher=layers.tls_cipher,
@@ -135,7 +140,7 @@ class ClientSetup:
             account=None,
             reason=reason,
             stopped_ns=now_ns,
-            metadata=encode_pending_metadata(client),
+            metadata=pending_metadata(client).encode(),
             subscriptions=[],
         )
         self._ring.add_handshake_failure(closed)
@@ -145,7 +150,7 @@ class ClientSetup:
         """Pass an upgraded WebSocket connection to the leafnode service."""
         assert self.leafnodes is not None, "leafnode upgrade accepted while leafnodes are disabled"
         stream.start_websocket(WebsocketSession(websocket.native_options))
-        await self.leafnodes.handle_websocket(stream, client.ip, client.port, ws_compressed=websocket.compress)
+        await self.leafnodes.handle_websocket(stream, client.auth_ip, client.port, ws_compressed=websocket.compress)
 
     def hand_over(
         self,
