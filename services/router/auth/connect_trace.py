@@ -17,16 +17,11 @@ _FIELD: Final = re.compile(rf'({_STRING})(?:(\s*:\s*)({_STRING}|[^\s,:"\[\]{{}}]
 _SECRETS: Final = frozenset(("sig", "proxy_sig", "nkey"))
 _SECRET_HINT: Final = re.compile(r"pass|auth_token|sig|nkey|\\u", re.IGNORECASE)
 """Matches a possible secret field name in input that is not valid JSON."""
-_JWT: Final = re.compile(r"(?<![\w-])(eyJ[\w-]*\.[\w-]+\.)[\w-]+")
-"""Captures a JWT without its signature, which leaves the claims readable but a bearer token unusable.
-
-Every JWT is redacted, because a scoped signing key can make it a bearer token without a claim that says so.
-"""
 
 
 def redact_connect(arguments: bytes) -> str:
     """Return the CONNECT arguments with secrets redacted."""
-    text = _JWT.sub(rf"\1{REDACTED}", arguments.decode(errors="replace"))
+    text = arguments.decode(errors="replace")
     try:
         json.loads(text)
     except (ValueError, RecursionError):

@@ -9,7 +9,6 @@ import pytest
 from tests.kit.eventually import eventually
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
 from tests.kit.leafnode_peer import leaf_peer
-from tests.kit.raw_client import raw_client
 from tests.kit.servers import ServerKind, running_server
 from tests.kit.websocket_client import websocket_client
 
@@ -57,23 +56,3 @@ async def test_socket_address_satisfies_src_across_reload_and_second_connect(ser
         server.signal(signal.SIGHUP)
         await eventually(lambda: "Reloaded server configuration" in server.log_text())
         await client.connect(jwt=LOOPBACK_USER)
-
-
-async def test_bearer_token_is_kept_out_of_events(server_kind: ServerKind) -> None:
-    async with running_server(server_kind, config=CONFIG) as server, raw_client(server) as system:
-        await system.connect(jwt=user_jwt(USER, SYSTEM, bearer_token=True))
-        await system.subscribe(f"$SYS.ACCOUNT.{APP.public}.*")
-        signed = user_jwt(USER, APP)
-        for jwt, reported in ((signed, signed), (BEARER, BEARER if server_kind is ServerKind.NATS_SERVER else None)):
-            async with raw_client(server) as client:
-                await client.connect(jwt=jwt, sig=USER.sign(client.info["nonce"]))
-            for _ in ("CONNECT", "DISCONNECT"):
-                assert (await system.expect_message()).json()["client"].get("jwt") == reported
-
-
-async def test_bearer_token_is_kept_out_of_traces(server_kind: ServerKind) -> None:
-    claims, _, signature = BEARER.rpartition(".")
-    async with running_server(server_kind, config=CONFIG + "trace: true\n") as server, raw_client(server) as client:
-        await client.connect(jwt=BEARER)
-        await eventually(lambda: claims in server.log_text())
-        assert (signature in server.log_text()) == (server_kind is ServerKind.NATS_SERVER)

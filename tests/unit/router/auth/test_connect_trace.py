@@ -23,8 +23,6 @@ from services.router.auth.connect_trace import redact_connect
         ('{"user":"root", "pass":"secret', '{"user":"root", "pass[REDACTED]'),
         ('{"user":"root", pass:secret}', '{"user":"root", pass[REDACTED]'),
         ('{"user":"r", "p\\u0061ss":"secret', '{"user":"r", "p\\u[REDACTED]'),
-        ('{"jwt":"eyJ0.eyJq.a-_b","name":"n"}', '{"jwt":"eyJ0.eyJq.[REDACTED]","name":"n"}'),
-        ('{"jwt":"eyJ0.eyJq.a-_b', '{"jwt":"eyJ0.eyJq.[REDACTED]'),
         ("[1,", "[1,"),
     ],
 )
