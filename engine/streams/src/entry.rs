@@ -1,9 +1,11 @@
 //! The payload of a stream's Raft entries: the leader's timestamp followed by records.
 //!
 //! An entry is built by copying batches of publishes from the intake and the stream's own proposals
-//! ([`crate::stream::Effects::propose`]). A replica's decisions depend only on its state and the entry.
+//! ([`crate::api::Effects::propose`]). A replica's decisions depend only on its state and the entry.
 //!
 //! Decoding stops silently at malformed data. Detecting corruption is left to the WAL's checksums.
+
+use crate::encoding::binary::Reader;
 
 const VERSION: u8 = 1;
 /// Version and time.
@@ -189,46 +191,6 @@ impl<'a> Iterator for InboundMessages<'a> {
             payload: record.bytes(payload)?,
         })
     }
-}
-
-/// Reads little-endian integers and byte strings. Methods return `None` if the input is too short.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
-
-macro_rules! numbers {
-    ($($name:ident),*) => {
-        $(
-            #[inline]
-            pub(crate) fn $name(&mut self) -> Option<$name> {
-                let (number, rest) = self.0.split_first_chunk()?;
-                self.0 = rest;
-                Some($name::from_le_bytes(*number))
-            }
-        )*
-    };
-}
-
-impl<'a> Reader<'a> {
-    numbers!(u8, u16, u32, u64, i64);
-
-    #[inline]
-    pub(crate) fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (bytes, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(bytes)
-    }
-
-    /// Reads a length-prefixed byte string.
-    pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
-        let length = self.u32()? as usize;
-        self.bytes(length)
-    }
-}
-
-/// Writes a length-prefixed byte string for [`Reader::string`].
-pub(crate) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
-    out.extend_from_slice(&(string.len() as u32).to_le_bytes());
-    out.extend_from_slice(string);
 }
 
 #[cfg(test)]

@@ -2,15 +2,33 @@
 //!
 //! This crate opens no files or sockets, starts no threads and reads no clock. Time is passed as an argument and
 //! storage is accessed through traits.
+//!
+//! A module imports only from the rows below its own:
+//!
+//! | Modules | Purpose |
+//! |---|---|
+//! | `stream` | the state machine that coordinates the parts below |
+//! | `backup` | backup archives |
+//! | `sourcing` | mirrors and sources |
+//! | `publish` | validation, deduplication, batches and PubAcks |
+//! | `retention`, `query` | limits, expiry and retention policies; direct get, message get and stream info |
+//! | `consumer`, `raft` | delivery and acks; replication |
+//! | `api`, `entry`, `store`, `wal` | configuration and output; Raft entry payloads; message blocks; the WAL |
+//! | `encoding`, `error_codes`, `formats` | binary fields, headers and times; API errors; file versions |
 #![forbid(unsafe_code)]
 
+mod api;
 pub mod backup;
 pub mod consumer;
+mod encoding;
 pub mod entry;
 pub mod error_codes;
 pub mod formats;
+mod publish;
+mod query;
 pub mod raft;
+mod retention;
+mod sourcing;
 pub mod store;
 pub mod stream;
-mod times;
 pub mod wal;

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{push_entry, read_varint};
-use crate::entry::Reader;
+use crate::encoding::binary::Reader;
 use crate::store::Message;
 
 const HAS_HEADERS: u32 = 1 << 31;

@@ -4,15 +4,17 @@
 //! headers and payload.
 
 mod file_store;
+mod transfer;
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 pub use file_store::{FileStoreReader, Malformed};
 use serde::Serialize;
+pub(crate) use transfer::{propose_entries, push_entries, EndBatch};
 
+use crate::encoding::headers::fields;
 use crate::store::Message;
-use crate::stream::headers::fields;
 
 const SEQUENCE_MAX: u64 = 1 << 62;
 const SUBJECT_BYTES_MAX: usize = 32 << 10;
@@ -25,7 +27,7 @@ fn push_varint(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
-pub(crate) fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
+fn push_entry(out: &mut Vec<u8>, message: &Message<'_>) {
     let Message { seq, time_ns, subject, headers, payload } = *message;
     push_varint(out, subject.len() as u64);
     push_varint(out, (time_ns << 1 ^ time_ns >> 63) as u64);
@@ -60,7 +62,7 @@ fn parse_entry(mut rest: &[u8]) -> Option<(Message<'_>, &[u8])> {
 }
 
 /// The first entry if it is a complete message. The end marker has sequence 0.
-pub(crate) fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
+fn next_message(entries: &[u8]) -> Option<(Message<'_>, &[u8])> {
     parse_entry(entries).filter(|(message, _)| message.seq > 0)
 }
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use crate::times::parse_duration;
+use crate::encoding::times::parse_duration;
 
 /// The delivery that an ack subject identifies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use super::config::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use super::priority_groups::random_id;
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
+use crate::api::Address;
+use crate::encoding::headers::{push_line, push_number, push_with};
 use crate::store::{BlockStorage, Store};
-use crate::stream::headers::{push_line, push_number, push_with};
-use crate::stream::Address;
 
 /// Bytes that a consumer may send before yielding to the others.
 const DELIVERY_BUDGET_BYTES: usize = 512 << 10;

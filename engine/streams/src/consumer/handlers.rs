@@ -8,10 +8,11 @@ use super::pending::{PendingEntry, PARKED};
 use super::pull::{PullRequest, NEVER};
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, LeaderState};
-use crate::entry::{push_record, InboundMessage, Reader, RecordKind};
+use crate::api::{Address, Effects};
+use crate::encoding::binary::Reader;
+use crate::encoding::headers::fields;
+use crate::entry::{push_record, InboundMessage, RecordKind};
 use crate::store::BlockStorage;
-use crate::stream::headers::fields;
-use crate::stream::{Address, Effects};
 
 /// How long a push consumer pauses after a delivery had no subscriber, so that the interest update can arrive.
 const NO_INTEREST_BACKOFF_NS: i64 = 50_000_000;

@@ -4,8 +4,8 @@ use serde_json::{json, Map, Value};
 
 use super::position::SequencePair;
 use super::{Consumer, ConsumerContext};
+use crate::encoding::times::format_time;
 use crate::store::BlockStorage;
-use crate::times::format_time;
 
 impl Consumer {
     /// Returns the consumer info, without the stream name and response timestamp.

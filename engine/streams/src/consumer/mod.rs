@@ -6,6 +6,7 @@
 mod ack;
 mod config;
 mod deliver;
+mod dispatch;
 mod handlers;
 mod info;
 mod pending;
@@ -17,24 +18,22 @@ mod recent;
 mod registry;
 mod state;
 mod status;
-#[cfg(test)]
-mod tests;
 mod timers;
 
 use std::collections::VecDeque;
 
 use natsfleet_core::hash::Rng;
 
-pub(crate) use ack::AckSubject;
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub(crate) use handlers::AckRecord;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
 pub(crate) use state::ConsumerState;
 
-use crate::entry::{push_record, push_string, Reader, RecordKind};
+use crate::api::{Effects, StreamSetup};
+use crate::encoding::binary::{push_string, Reader};
+use crate::entry::{push_record, RecordKind};
 use crate::store::{BlockStorage, Filter, Store};
-use crate::stream::{Effects, StreamSetup};
 use position::Position;
 use priority_groups::Pin;
 use pull::{WaitQueue, NEVER};
@@ -134,7 +133,7 @@ impl Consumer {
         (filter, position, replay_to): (Filter, Position, u64),
         setup: &StreamSetup,
     ) -> Self {
-        let paused_until_ns = crate::times::parse_time(&config.pause_until).unwrap_or(i64::MIN);
+        let paused_until_ns = crate::encoding::times::parse_time(&config.pause_until).unwrap_or(i64::MIN);
         let ack_prefix = ack::subject_prefix(&setup.name, &name, &setup.domain, &setup.ack_account);
         let leader = LeaderState::default();
         Self { number, name, created, config, filter, position, paused_until_ns, replay_to, ack_prefix, leader }
@@ -185,7 +184,7 @@ impl Consumer {
     pub(crate) fn pause(&mut self, until_ns: i64, now_ns: i64) {
         self.paused_until_ns = if until_ns > now_ns { until_ns } else { i64::MIN };
         self.config.pause_until =
-            if until_ns == i64::MIN { String::new() } else { crate::times::format_time(until_ns) };
+            if until_ns == i64::MIN { String::new() } else { crate::encoding::times::format_time(until_ns) };
     }
 
     pub(crate) fn is_paused(&self, now_ns: i64) -> bool {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
 use super::pending::{Pending, PendingEntry, PARKED};
-use crate::entry::Reader;
+use crate::encoding::binary::Reader;
 use crate::store::{BlockStorage, Filter, Store};
 
 /// A consumer sequence and its stream sequence.
@@ -51,7 +51,7 @@ impl Position {
             DeliverPolicy::Last => store.last_per_subject(filter, u64::MAX).last().copied().unwrap_or(end),
             DeliverPolicy::ByStartSequence => config.opt_start_seq.clamp(totals.first_seq.min(end), end),
             DeliverPolicy::ByStartTime => {
-                let time_ns = crate::times::parse_time(&config.opt_start_time).unwrap_or(i64::MIN);
+                let time_ns = crate::encoding::times::parse_time(&config.opt_start_time).unwrap_or(i64::MIN);
                 store.seq_at(time_ns).unwrap_or(end)
             }
             DeliverPolicy::LastPerSubject => {

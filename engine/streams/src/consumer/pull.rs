@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use super::config::{ConsumerConfig, PriorityPolicy};
 use super::status::Remaining;
-use crate::times::format_duration;
+use crate::encoding::times::format_duration;
 
 /// A deadline that never expires.
 pub(super) const NEVER: i64 = i64::MAX;

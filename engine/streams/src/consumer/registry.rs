@@ -8,9 +8,9 @@ use natsfleet_core::sublist::WildcardTrie;
 
 use super::pull::NEVER;
 use super::{Consumer, ConsumerContext};
-use crate::entry::{push_string, Reader};
+use crate::api::{Effects, StreamSetup};
+use crate::encoding::binary::{push_string, Reader};
 use crate::store::{BlockStorage, Store};
-use crate::stream::{Effects, StreamSetup};
 
 /// All consumers of one stream.
 #[derive(Debug)]

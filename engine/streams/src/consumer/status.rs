@@ -1,7 +1,7 @@
 //! Header-only status messages sent to consumer clients.
 
-use crate::stream::headers::{push_line, push_number};
-use crate::stream::{Address, Effects};
+use crate::api::{Address, Effects};
+use crate::encoding::headers::{push_line, push_number};
 
 /// Messages and bytes remaining in a pull request.
 pub(super) type Remaining = (u64, u64);

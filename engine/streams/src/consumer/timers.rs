@@ -5,8 +5,8 @@ use serde_json::json;
 use super::config::AckPolicy;
 use super::pull::{NEVER, WATCH_RENEW_NS};
 use super::{status, Consumer, ConsumerContext};
+use crate::api::Address;
 use crate::store::BlockStorage;
-use crate::stream::Address;
 
 /// Maximum delay before deliveries are proposed to the Raft log.
 const RECORD_DELAY_NS: i64 = 250_000_000;

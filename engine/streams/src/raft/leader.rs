@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::codec::Writer;
 use super::log::{Entry, EntryType};
 use super::membership::ConfState;
 use super::message::Message;
 use super::progress::{LeaderState, ProgressState, ReadIndexRequest};
 use super::replica::{Context, RaftState, Replica};
 use super::types::{Membership, PeerId, RaftError};
+use crate::encoding::binary::Writer;
 
 /// The leader rejects proposals while more than this is buffered for replication.
 const MAX_UNCOMMITTED_BYTES: usize = 64 << 20;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::codec::{Reader, Writer};
 use super::types::PeerId;
+use crate::encoding::binary::{Reader, Writer};
 
 /// A group configuration, as stored in a log entry. A replica uses the latest one in its log, committed or not.
 ///

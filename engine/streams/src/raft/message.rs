@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use super::codec::{Reader, Writer};
 use super::log::{Entry, EntryType};
 use super::membership::ConfState;
 use super::quorum_recovery::SurveyResponse;
 use super::types::{GroupId, PeerId};
+use crate::encoding::binary::{Reader, Writer};
 
 /// Encoding overhead of an `Append`, and of each entry in it.
 const APPEND_HEADER_BYTES: usize = 80;
@@ -133,7 +133,7 @@ impl Envelope {
                 for entry in &append.entries {
                     writer.u64(entry.term);
                     writer.u8(entry.entry_type as u8);
-                    writer.bytes(&entry.data);
+                    writer.string(&entry.data);
                 }
             }
             Message::AppendAccepted { matched, round } => {
@@ -168,7 +168,7 @@ impl Envelope {
                 chunk.members.encode(&mut writer);
                 writer.u32(chunk.number);
                 writer.u8(chunk.last.into());
-                writer.bytes(&chunk.data);
+                writer.string(&chunk.data);
             }
             Message::Survey { round } => {
                 writer.u8(13);
@@ -214,7 +214,7 @@ impl Envelope {
                     let mut entries = Vec::new();
                     for _ in 0..reader.u32()? {
                         let (term, entry_type) = (reader.u64()?, EntryType::from_code(reader.u8()?.into())?);
-                        entries.push(Entry { term, entry_type, data: Arc::new(reader.bytes()?.to_vec()) });
+                        entries.push(Entry { term, entry_type, data: Arc::new(reader.string()?.to_vec()) });
                     }
                     entries
                 },
@@ -248,7 +248,7 @@ impl Envelope {
                 members: ConfState::decode(reader)?,
                 number: reader.u32()?,
                 last: reader.u8()? > 0,
-                data: Arc::new(reader.bytes()?.to_vec()),
+                data: Arc::new(reader.string()?.to_vec()),
             }),
             10 => Message::SnapshotAck { index: reader.u64()?, number: reader.u32()? },
             13 => Message::Survey { round: reader.u64()? },

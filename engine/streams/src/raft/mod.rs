@@ -23,7 +23,6 @@
 //!   It can neither vote twice nor be counted for entries it has lost.
 //! - An idle group quiesces: it runs no timers and sends no messages. Only node heartbeats continue.
 
-mod codec;
 mod election;
 mod eviction;
 mod health;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::codec::{Reader, Writer};
 use super::log::{EntryType, RaftLog, Slot};
 use super::membership::ConfState;
 use super::replica::Replica;
 use super::types::{GroupId, Notice, PeerId};
+use crate::encoding::binary::{Reader, Writer};
 use crate::wal::{encode_record, read_u32, LogPosition, Record, RecoveryEvent, PREAMBLE_BYTES};
 
 /// A replica's complete persistent state, except its entries.

@@ -5,7 +5,6 @@
 
 use natsfleet_core::hash::Rng;
 
-use super::codec::Reader;
 use super::health::CatchUpTarget;
 use super::log::{Entry, EntryType, RaftLog};
 use super::membership::ConfState;
@@ -14,6 +13,7 @@ use super::progress::{LeaderState, ProgressState};
 use super::quorum_recovery::Recovery;
 use super::transport::Nodes;
 use super::types::{GroupId, Membership, Notice, PeerId, RaftConfig, Role, SnapshotEvent};
+use crate::encoding::binary::Reader;
 
 /// The clock, configuration and output queues for one call into a replica.
 pub struct Context<'a> {

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::codec::{Reader, Writer};
 use super::message::Envelope;
+use crate::encoding::binary::{Reader, Writer};
 
 /// A new packet is started once the current one exceeds this size.
 const PACKET_BYTES: usize = 256 << 10;

@@ -12,7 +12,7 @@ use super::record::{self, BLOCK_HEADER_BYTES};
 use super::segment::{Segment, SparseSlots, SLOTS_MAX};
 use super::subjects::{Subjects, NONE};
 use super::{compression, Store, StoreOptions, Totals};
-use crate::entry::{push_string, Reader};
+use crate::encoding::binary::{push_string, Reader};
 use crate::formats;
 
 const MAGIC: &[u8; 8] = formats::STATE.bytes;

@@ -9,7 +9,7 @@ use natsfleet_core::s2::{decode_block, encode_block, Compressor, Level};
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::BLOCK_HEADER_BYTES;
 use super::Store;
-use crate::entry::Reader;
+use crate::encoding::binary::Reader;
 
 const MAGIC: &[u8; 8] = b"nfpacked";
 const PART_BYTES: usize = 64 << 10;

@@ -7,7 +7,7 @@
 
 use super::files::{BlockStorage, FileName, StorageError};
 use super::{compression, Store};
-use crate::entry::Reader;
+use crate::encoding::binary::Reader;
 
 /// An export in progress.
 #[derive(Debug)]

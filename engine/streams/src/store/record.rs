@@ -10,7 +10,7 @@
 
 use std::ops::Range;
 
-use crate::entry::Reader;
+use crate::encoding::binary::Reader;
 
 const HAS_HEADERS: u32 = 1 << 31;
 const HEADER_BYTES: usize = 22;

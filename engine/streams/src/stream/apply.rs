@@ -1,51 +1,64 @@
 //! Applies committed entries, deterministically on every replica.
 
-use super::retention::ReleaseCause;
-use super::{ApiError, Effects, Stream};
-use crate::consumer::AckRecord;
-use crate::entry::{self, InboundMessages, Reader, RecordKind};
+use super::Stream;
+use crate::api::{ApiError, Effects};
+use crate::encoding::binary::Reader;
+use crate::entry::{self, InboundMessage, InboundMessages, RecordKind};
+use crate::publish::send_rejection;
 use crate::store::BlockStorage;
 
 impl<B: BlockStorage> Stream<B> {
     /// Applies a committed entry.
     pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
-        self.applied = index;
+        self.log.begin_entry(index);
         let Some((time_ns, records)) = entry::decode(data) else { return };
-        self.advance_clock(time_ns);
+        if let Some(step) = self.env.advance_clock(time_ns) {
+            self.ingest.on_clock_step(step);
+            self.publisher.on_clock_step(step);
+        }
         self.expire(out);
         for (kind, body) in records {
+            let Self { env, contents, ingest, publisher, sourcing, log, .. } = self;
+            let ctx = &mut env.context(out);
             match kind {
-                RecordKind::Publishes => InboundMessages::new(body).for_each(|message| self.publish(&message, out)),
+                RecordKind::Publishes => {
+                    InboundMessages::new(body).for_each(|message| publisher.publish(&message, ingest, contents, ctx))
+                }
                 RecordKind::Time => {
                     if let Some(from) = Reader(body).u64() {
-                        self.digest = self.hash_content(from);
+                        log.compute_digest(from, contents);
                     }
                 }
-                RecordKind::Deliveries => self.apply_deliveries(Reader(body), out),
-                RecordKind::Ack => self.apply_ack(Reader(body), out),
-                RecordKind::Sourced => self.apply_sourced(Reader(body), out),
+                RecordKind::Deliveries => contents.apply_deliveries(Reader(body), ctx),
+                RecordKind::Ack => contents.apply_ack(Reader(body), ctx),
+                RecordKind::Sourced => sourcing.apply(Reader(body), ingest, contents, ctx),
                 RecordKind::Command => self.apply_command(Reader(body), out),
             }
         }
-        let totals = self.store.totals();
-        for number in [index, totals.last_seq, totals.messages, totals.bytes, totals.first_seq] {
-            self.hash = (self.hash ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-        }
+        self.log.end_entry(self.contents.store());
+    }
+
+    /// Expires messages, message IDs and idle batches.
+    pub(super) fn expire(&mut self, out: &mut Effects) {
+        let ctx = &mut self.env.context(out);
+        self.publisher.expire(ctx);
+        self.ingest.expire_ids(ctx);
+        self.contents.expire(ctx);
     }
 
     /// Sends an error response for each publish and command in an entry that Raft rejected.
-    pub fn reject_entry(&mut self, data: &[u8], refusal: &ApiError, out: &mut Effects) {
+    pub fn reject_entry(&mut self, data: &[u8], error: &ApiError, out: &mut Effects) {
         for (kind, body) in entry::decode(data).into_iter().flat_map(|(_, records)| records) {
             match kind {
                 RecordKind::Publishes => {
-                    InboundMessages::new(body).for_each(|message| self.reject_publish(&message, refusal, out))
+                    InboundMessages::new(body).for_each(|message| self.reject_publish(&message, error, out))
                 }
                 RecordKind::Command => {
                     let mut rest = Reader(body);
                     if let Some(request_id) =
-                        rest.u64().filter(|process_id| *process_id == self.setup.process_id).and(rest.u64())
+                        rest.u64().filter(|process_id| *process_id == self.env.setup().process_id).and(rest.u64())
                     {
-                        out.responses.push((request_id, Err(refusal.clone())));
+                        out.responses.push((request_id, Err(error.clone())));
                     }
                 }
                 RecordKind::Time | RecordKind::Deliveries | RecordKind::Ack | RecordKind::Sourced => {}
@@ -53,41 +66,8 @@ impl<B: BlockStorage> Stream<B> {
         }
     }
 
-    fn apply_deliveries(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
-        let (store, keeps_all) = (&self.store, self.keeps_all());
-        let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return };
-        let mut released = std::mem::take(&mut self.released);
-        let exists = |seq| store.subject_of(seq).is_some();
-        consumer.apply_deliveries(&mut rest, exists, |seq| {
-            if !keeps_all {
-                released.push(seq);
-            }
-        });
-        self.release_all(released, out);
-    }
-
-    fn apply_ack(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
-        let Some(number) = rest.u32() else { return };
-        let Some(record) = AckRecord::read(&mut rest) else { return };
-        let keeps_all = self.keeps_all();
-        let Some(consumer) = self.consumers.get_mut(number) else { return };
-        let mut released = std::mem::take(&mut self.released);
-        consumer.apply_ack(&record, |seq| {
-            if !keeps_all {
-                released.push(seq);
-            }
-        });
-        self.release_all(released, out);
-        if self.is_leader {
-            if !record.reply.is_empty() {
-                out.send(self.address(), record.reply, b"", b"", b"");
-            }
-            self.consumers.wake(number);
-        }
-    }
-
-    fn release_all(&mut self, mut released: Vec<u64>, out: &mut Effects) {
-        released.drain(..).for_each(|seq| self.release(seq, ReleaseCause::Consumed, out));
-        self.released = released;
+    /// Sends a publisher an error response. Also used for messages that never reached the Raft log.
+    pub fn reject_publish(&self, inbound: &InboundMessage<'_>, error: &ApiError, out: &mut Effects) {
+        send_rejection(inbound, error, self.env.config(), self.env.setup().account, out);
     }
 }

@@ -1,20 +1,55 @@
 //! Opening, checkpointing and exporting a stream.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
-use natsfleet_core::hash::Rng;
-
-use super::compiled_config::CompiledConfig;
-use super::config::{Retention, StreamConfig};
-use super::dedupe::Dedupe;
-use super::sourcing::restore_source_progress;
-use super::{OpenError, OpenReport, Stream, StreamSetup};
-use crate::consumer::{Consumers, RecentDeliveries};
-use crate::entry::{push_string, Reader};
+use super::environment::Environment;
+use super::leader::LeaderSchedule;
+use super::log_progress::LogProgress;
+use super::Stream;
+use crate::api::{Retention, StreamConfig, StreamSetup};
+use crate::encoding::binary::{push_string, Reader};
+use crate::publish::{Ingest, Publisher};
+use crate::retention::Contents;
+use crate::sourcing::Sourcing;
 use crate::store::{BlockStorage, Export, StorageError, Store, StoreOptions};
 
 const BLOCK_BYTES_MAX: u32 = 8 << 20;
 const BLOCK_BYTES_MIN: i64 = 64 << 10;
+
+/// The result of opening a stream.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct OpenReport {
+    /// Log index of the checkpoint. Later entries must be applied again.
+    pub applied: u64,
+    /// Problems found while opening.
+    pub warnings: Vec<String>,
+}
+
+/// Why a stream cannot be opened.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OpenError {
+    /// A required file is corrupt or missing. The replica must be rebuilt from its peers.
+    Corrupt(String),
+    /// A storage error; a later attempt may succeed.
+    Storage(StorageError),
+}
+
+impl fmt::Display for OpenError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Corrupt(reason) => f.write_str(reason),
+            Self::Storage(fault) => fault.fmt(f),
+        }
+    }
+}
+
+impl std::error::Error for OpenError {}
+
+impl From<StorageError> for OpenError {
+    fn from(fault: StorageError) -> Self {
+        Self::Storage(fault)
+    }
+}
 
 /// Sizes blocks at a quarter of `max_bytes`, so that removing old messages frees disk space.
 fn store_options(config: &StreamConfig, setup: &StreamSetup) -> StoreOptions {
@@ -37,55 +72,31 @@ impl<B: BlockStorage> Stream<B> {
             other => OpenError::Storage(other),
         })?;
         let mut stream = Self {
-            compiled: CompiledConfig::new(&config, &setup.domain),
-            consumers: Consumers::new(seed),
-            dedupe: Dedupe::new(seed),
-            rng: Rng::new(seed),
-            store,
-            setup,
-            config,
-            ttl_deadlines: BTreeSet::new(),
-            age_exempt_until: 0,
-            oldest: (0, 0),
-            last_msg_id: Vec::new(),
-            time_ns: i64::MIN,
-            applied: 0,
-            checkpoint_indexes: (0, 0),
-            hash: 0,
-            digest: None,
-            after_step: (0, 0),
-            has_erased: false,
-            is_leader: false,
-            transferring: false,
-            paused: false,
-            time_proposed_ns: 0,
-            last_retry_ns: 0,
-            recent_deliveries: RecentDeliveries::default(),
-            scratch: (Vec::new(), Vec::new()),
-            batches: BTreeMap::new(),
-            fast_batches: BTreeMap::new(),
-            source_progress: BTreeMap::new(),
-            source_subscriptions: Vec::new(),
-            released: Vec::new(),
+            env: Environment::new(setup, config),
+            contents: Contents::new(store, seed),
+            ingest: Ingest::new(seed),
+            publisher: Publisher::default(),
+            sourcing: Sourcing::default(),
+            log: LogProgress::default(),
+            leader: LeaderSchedule::default(),
         };
         match opened.extra {
             Some(extra) => {
                 stream
                     .restore(&mut Reader(&extra))
                     .ok_or_else(|| OpenError::Corrupt("the stream checkpoint is malformed".into()))?;
-                stream.checkpoint_indexes = (stream.applied, stream.applied);
-                stream.consumers.find_refiltered(&stream.store);
             }
             None => {
-                stream.store.skip_to(stream.config.first_seq.saturating_sub(1));
+                stream.contents.store_mut().skip_to(stream.env.config().first_seq.saturating_sub(1));
                 stream.checkpoint()?;
             }
         }
+        stream.configure_parts();
         let mut warnings = opened.warnings;
-        if !stream.store.lost().is_empty() {
-            warnings.push(format!("{} messages cannot be read", stream.store.lost().len()));
+        if !stream.contents.store().lost().is_empty() {
+            warnings.push(format!("{} messages cannot be read", stream.contents.store().lost().len()));
         }
-        let report = OpenReport { applied: stream.applied, warnings };
+        let report = OpenReport { applied: stream.applied(), warnings };
         Ok((stream, report))
     }
 
@@ -95,67 +106,59 @@ impl<B: BlockStorage> Stream<B> {
     pub fn checkpoint(&mut self) -> Result<u64, StorageError> {
         let mut extra = Vec::new();
         self.save(&mut extra);
-        self.store.set_compression(self.config.compression == "s2");
-        self.store.checkpoint(&extra)?;
-        self.checkpoint_indexes = (self.checkpoint_indexes.1, self.applied);
-        self.store.drop_caches();
-        Ok(self.checkpoint_indexes.0)
+        self.contents.store_mut().set_compression(self.env.config().compression == "s2");
+        self.contents.store_mut().checkpoint(&extra)?;
+        self.contents.store_mut().drop_caches();
+        Ok(self.log.record_checkpoint())
     }
 
     /// Estimates the bytes that a checkpoint writes, for weighing it against log growth.
     pub fn checkpoint_bytes(&self) -> u64 {
-        self.store.checkpoint_bytes()
+        self.contents.store().checkpoint_bytes()
     }
 
+    /// The order of the sections is part of the checkpoint format.
     fn save(&self, out: &mut Vec<u8>) {
-        for number in [self.applied, self.hash, self.time_ns as u64, self.age_exempt_until] {
-            out.extend_from_slice(&number.to_le_bytes());
-        }
-        push_string(out, &serde_json::to_vec(&self.config).unwrap_or_default());
-        push_string(out, &self.last_msg_id);
-        out.extend_from_slice(&(self.ttl_deadlines.len() as u64).to_le_bytes());
-        for (time_ns, seq) in &self.ttl_deadlines {
-            out.extend_from_slice(&time_ns.to_le_bytes());
-            out.extend_from_slice(&seq.to_le_bytes());
-        }
-        self.save_source_progress(out);
-        self.save_batches(out);
-        self.save_fast_batches(out);
-        self.dedupe.save(out);
-        self.consumers.save(out);
+        self.log.save(out);
+        out.extend_from_slice(&self.env.time_ns().to_le_bytes());
+        self.contents.expiry().save_age_scan(out);
+        push_string(out, &serde_json::to_vec(self.env.config()).unwrap_or_default());
+        self.ingest.save_last_id(out);
+        self.contents.expiry().save_deadlines(out);
+        self.sourcing.save(out);
+        self.publisher.save(out);
+        self.ingest.save_window(out);
+        self.contents.consumers().save(out);
     }
 
     fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
-        (self.applied, self.hash) = (rest.u64()?, rest.u64()?);
-        (self.time_ns, self.age_exempt_until) = (rest.i64()?, rest.u64()?);
-        self.config = serde_json::from_slice(rest.string()?).ok()?;
-        self.compiled = CompiledConfig::new(&self.config, &self.setup.domain);
-        self.last_msg_id = rest.string()?.to_vec();
-        for _ in 0..rest.u64()? {
-            self.ttl_deadlines.insert((rest.i64()?, rest.u64()?));
-        }
-        self.source_progress = restore_source_progress(rest)?;
-        self.restore_batches(rest)?;
-        self.restore_fast_batches(rest)?;
-        self.dedupe.restore(rest)?;
-        self.consumers.restore(rest, &self.setup)
+        self.log = LogProgress::restore(rest)?;
+        self.env.advance_clock(rest.i64()?);
+        self.contents.expiry_mut().restore_age_scan(rest)?;
+        self.env.replace_config(serde_json::from_slice(rest.string()?).ok()?);
+        self.ingest.restore_last_id(rest)?;
+        self.contents.expiry_mut().restore_deadlines(rest)?;
+        self.sourcing.restore(rest)?;
+        self.publisher.restore(rest)?;
+        self.ingest.restore_window(rest)?;
+        self.contents.restore_consumers(rest, self.env.setup())
     }
 
     /// Starts a snapshot of the state at [`Stream::applied`] for another replica.
     pub fn export(&mut self) -> Result<Export, StorageError> {
         let mut extra = Vec::new();
         self.save(&mut extra);
-        self.store.export(&extra)
+        self.contents.store_mut().export(&extra)
     }
 
     /// Returns the next chunk of an export, or `None` at the end. The receiver passes the chunks in order to
     /// [`crate::store::import`] on empty storage, then opens it.
     pub fn next_chunk(&mut self, export: &mut Export, bytes_max: usize) -> Result<Option<Vec<u8>>, StorageError> {
-        self.store.next_chunk(export, bytes_max)
+        self.contents.store_mut().next_chunk(export, bytes_max)
     }
 
     /// Ends an export, complete or not.
     pub fn end_export(&mut self, export: Export) {
-        self.store.end_export(export);
+        self.contents.store_mut().end_export(export);
     }
 }

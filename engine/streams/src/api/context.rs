@@ -1,0 +1,35 @@
+//! The inputs and the output of one call into a part of a stream.
+
+use natsfleet_core::hash::Rng;
+
+use super::{Address, Effects, StreamConfig, StreamSetup};
+
+/// A larger clock change counts as a step. For smaller skew, as between leaders, the stream clock pauses instead.
+pub const CLOCK_STEP_NS: i64 = 5_000_000_000;
+
+/// A backward step of the stream clock.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ClockStep {
+    pub(crate) by_ns: i64,
+    pub(crate) to_ns: i64,
+}
+
+/// A stream's settings, clock, role and output, borrowed for one call.
+pub(crate) struct StreamContext<'a> {
+    pub(crate) setup: &'a StreamSetup,
+    pub(crate) config: &'a StreamConfig,
+    /// The replicated clock, taken from entry timestamps.
+    pub(crate) time_ns: i64,
+    pub(crate) is_leader: bool,
+    /// Differs between replicas, so applying an entry must not derive replicated state from it.
+    pub(crate) rng: &'a mut Rng,
+    pub(crate) out: &'a mut Effects,
+}
+
+impl StreamContext<'_> {
+    /// Returns the address for messages whose delivery is not watched.
+    #[inline]
+    pub(crate) fn address(&self) -> Address {
+        Address { account: self.setup.account, watch: 0 }
+    }
+}

@@ -1,0 +1,103 @@
+//! A stream's output: outgoing messages, Raft proposals, command responses and events.
+//!
+//! The caller drains and reuses these flat buffers, so there is no allocation per message.
+
+use natsfleet_core::stream_output::push_probe;
+pub(crate) use natsfleet_core::stream_output::MessageWriter;
+pub use natsfleet_core::stream_output::{decode_messages, OutgoingMessage};
+
+use super::ApiError;
+
+/// Output accumulated over one or more calls. The caller drains or clears it.
+#[derive(Debug, Default)]
+pub struct Effects {
+    /// Messages for the forwarding thread, in the format of [`natsfleet_core::stream_output`].
+    pub outgoing: Vec<u8>,
+    /// Records for the stream's next entry ([`crate::entry::EntryBuilder::push_records`]). Only the leader produces
+    /// them.
+    pub propose: Vec<u8>,
+    /// Command results by request ID: the API response JSON without its `type`, or an error.
+    pub responses: Vec<(u64, Result<String, ApiError>)>,
+    /// Events for advisories and the control plane, one JSON object each. `what` is the event type. All except `gap`
+    /// and `batch_abandoned` name a `consumer`.
+    ///
+    /// | `what` | Meaning | Other fields |
+    /// |---|---|---|
+    /// | `nak` | a client requested redelivery | `consumer_seq`, `stream_seq`, `deliveries` |
+    /// | `terminated` | a message will not be redelivered | as `nak`, and an optional `reason` |
+    /// | `max_deliver` | a message reached `max_deliver` | as `nak` |
+    /// | `acknowledged` | a sampled ack | as `nak`, and `ack_time` in nanoseconds |
+    /// | `pinned`, `unpinned` | a group's pinned client changed | `group`, `pinned_id` or `reason` |
+    /// | `resumed` | a pause expired | `pause_until` |
+    /// | `inactive` | `inactive_threshold` expired; delete the consumer | |
+    /// | `stuck` | delivery is possible but not happening (a fault) | |
+    /// | `batch_abandoned` | an atomic batch was discarded | `batch`, `reason` |
+    /// | `gap` | a sourced message is missing; recreate the consumer | `source` |
+    pub events: Vec<String>,
+}
+
+impl Effects {
+    /// Clears all buffers and keeps their capacity.
+    pub fn clear(&mut self) {
+        self.outgoing.clear();
+        self.propose.clear();
+        self.responses.clear();
+        self.events.clear();
+    }
+
+    /// Returns whether there is no output.
+    pub fn is_empty(&self) -> bool {
+        self.outgoing.is_empty() && self.propose.is_empty() && self.responses.is_empty() && self.events.is_empty()
+    }
+
+    /// Sends a message.
+    pub fn send(&mut self, address: Address, subject: &[u8], reply: &[u8], headers: &[u8], payload: &[u8]) {
+        let mut builder = self.begin_message(address);
+        builder.subject(|out| out.extend_from_slice(subject));
+        builder.reply(|out| out.extend_from_slice(reply));
+        builder.headers(|out| out.extend_from_slice(headers));
+        builder.payload(|out| out.extend_from_slice(payload));
+    }
+
+    /// Checks for interest in `subject`. The watch ID is reported back if there is none.
+    pub(crate) fn probe_interest(&mut self, address: Address, subject: &[u8]) {
+        push_probe(&mut self.outgoing, address.account, address.watch, subject);
+    }
+
+    /// Starts a message. Write its parts in order: subject, reply, headers, payload. Omitted parts are empty.
+    #[inline]
+    pub(crate) fn begin_message(&mut self, address: Address) -> MessageWriter<'_> {
+        MessageWriter::begin(&mut self.outgoing, address.account, address.watch)
+    }
+}
+
+/// The account of an outgoing message, and its optional watch ID.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Address {
+    /// The engine's account ID.
+    pub account: u32,
+    /// Reported back if the message has no subscriber, unless the lower 32 bits are 0.
+    pub watch: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outgoing_messages_round_trip() {
+        let mut effects = Effects::default();
+        effects.send(Address { account: 7, watch: 9 }, b"a.b", b"reply", b"NATS/1.0\r\n\r\n", b"payload");
+        effects.begin_message(Address::default()).subject(|out| out.extend_from_slice(b"x"));
+        let read: Vec<_> = decode_messages(&effects.outgoing).collect();
+        assert_eq!(read.len(), 2);
+        assert_eq!(
+            (read[0].account, read[0].watch, read[0].subject, read[0].reply),
+            (7, 9, &b"a.b"[..], &b"reply"[..])
+        );
+        assert_eq!((read[0].headers, read[0].payload), (&b"NATS/1.0\r\n\r\n"[..], &b"payload"[..]));
+        assert_eq!((read[1].subject, read[1].payload), (&b"x"[..], &b""[..]));
+        effects.clear();
+        assert!(effects.is_empty());
+    }
+}

@@ -1,0 +1,13 @@
+//! The types that a stream's parts share with each other and with the caller: configuration, errors and output.
+
+mod config;
+mod context;
+mod effects;
+mod error;
+
+pub(crate) use config::compile_transform;
+pub use config::{Discard, RepublishConfig, Retention, Storage, StreamConfig, StreamSetup, TransformConfig};
+pub use context::CLOCK_STEP_NS;
+pub(crate) use context::{ClockStep, StreamContext};
+pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
+pub use error::ApiError;

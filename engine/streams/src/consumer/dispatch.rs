@@ -1,0 +1,93 @@
+//! Finds the consumer that an inbound message addresses, passes the message on and wakes the consumer.
+
+use super::ack::AckSubject;
+use super::{ConsumerContext, Consumers};
+use crate::encoding::binary::Reader;
+use crate::entry::InboundMessage;
+use crate::store::BlockStorage;
+
+impl Consumers {
+    pub(crate) fn handle_ack<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let Some(ack) = AckSubject::parse(message.subject) else { return };
+        let Some(consumer) = self.by_name(ack.consumer) else { return };
+        consumer.handle_ack(&ack, message, ctx);
+        let number = consumer.number;
+        self.wake(number);
+    }
+
+    pub(crate) fn handle_pull<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let name = pull_consumer_name(message.subject);
+        if let Some(consumer) = self.by_name(name) {
+            consumer.handle_pull(message.payload, message.reply, ctx);
+            let number = consumer.number;
+            self.wake(number);
+        }
+    }
+
+    pub(crate) fn handle_flow_control<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let name = message.subject.rsplit(|&byte| byte == b'.').nth(1).unwrap_or(&[]);
+        if let Some(consumer) = self.by_name(name) {
+            consumer.handle_flow_control(message, ctx);
+            let number = consumer.number;
+            self.wake(number);
+        }
+    }
+
+    pub(crate) fn handle_undelivered<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let watch = Reader(message.payload).u64().unwrap_or(0);
+        let Some(delivered) = ctx.sent.find(watch as u32) else { return };
+        if let Some(consumer) = self.get_mut(delivered.consumer) {
+            consumer.handle_undelivered(delivered, ctx.now_ns);
+            self.wake(delivered.consumer);
+        }
+    }
+
+    pub(crate) fn handle_inbox_gone<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let number = Reader(message.payload).u64().unwrap_or(0) as u32;
+        if let Some(consumer) = self.get_mut(number) {
+            consumer.handle_inbox_gone(message.subject, ctx.now_ns);
+            self.wake(number);
+        }
+    }
+
+    pub(crate) fn handle_interest<B: BlockStorage>(
+        &mut self,
+        message: &InboundMessage<'_>,
+        is_leader: bool,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let mut rest = Reader(message.payload);
+        let (Some(watch), Some(has_interest)) = (rest.u64(), rest.u8()) else { return };
+        if let Some(consumer) = self.get_mut(watch as u32) {
+            consumer.set_push_bound(has_interest != 0, ctx.now_ns);
+            if is_leader {
+                self.wake(watch as u32);
+            }
+        }
+    }
+}
+
+/// Returns the consumer name, the last token of a pull subject.
+fn pull_consumer_name(subject: &[u8]) -> &[u8] {
+    subject.rsplit(|&byte| byte == b'.').next().unwrap_or(&[])
+}

@@ -1,0 +1,63 @@
+//! Little-endian fields of entries, checkpoints, WAL records and Raft packets.
+
+/// Reads little-endian integers and byte strings. Methods return `None` if the input is too short.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
+
+macro_rules! numbers {
+    ($($name:ident),*) => {
+        $(
+            #[inline]
+            pub(crate) fn $name(&mut self) -> Option<$name> {
+                let (number, rest) = self.0.split_first_chunk()?;
+                self.0 = rest;
+                Some($name::from_le_bytes(*number))
+            }
+        )*
+    };
+}
+
+impl<'a> Reader<'a> {
+    numbers!(u8, u16, u32, u64, i64);
+
+    #[inline]
+    pub(crate) fn bytes(&mut self, length: usize) -> Option<&'a [u8]> {
+        let (bytes, rest) = self.0.split_at_checked(length)?;
+        self.0 = rest;
+        Some(bytes)
+    }
+
+    /// Reads a length-prefixed byte string.
+    pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
+        let length = self.u32()? as usize;
+        self.bytes(length)
+    }
+}
+
+/// Writes a length-prefixed byte string for [`Reader::string`].
+pub(crate) fn push_string(out: &mut Vec<u8>, string: &[u8]) {
+    out.extend_from_slice(&(string.len() as u32).to_le_bytes());
+    out.extend_from_slice(string);
+}
+
+/// Appends to a buffer.
+pub(crate) struct Writer<'a>(pub(crate) &'a mut Vec<u8>);
+
+impl Writer<'_> {
+    pub(crate) fn u8(&mut self, value: u8) {
+        self.0.push(value);
+    }
+
+    pub(crate) fn u32(&mut self, value: u32) {
+        self.0.extend_from_slice(&value.to_le_bytes());
+    }
+
+    pub(crate) fn u64(&mut self, value: u64) {
+        self.0.extend_from_slice(&value.to_le_bytes());
+    }
+
+    /// Writes a length-prefixed byte string.
+    pub(crate) fn string(&mut self, bytes: &[u8]) {
+        push_string(self.0, bytes);
+    }
+}

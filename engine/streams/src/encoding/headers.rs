@@ -1,0 +1,182 @@
+//! Parsing of `Nats-*` publish headers, and header block encoding.
+
+/// The headers that affect how a stream stores a message.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PublishHeaders<'a> {
+    pub(crate) msg_id: Option<&'a [u8]>,
+    pub(crate) expected_stream: Option<&'a [u8]>,
+    pub(crate) expected_last_seq: Option<u64>,
+    pub(crate) expected_last_subject_seq: Option<u64>,
+    pub(crate) expected_subject: Option<&'a [u8]>,
+    pub(crate) expected_last_msg_id: Option<&'a [u8]>,
+    pub(crate) rollup: Option<&'a [u8]>,
+    pub(crate) ttl: Option<&'a [u8]>,
+    /// `Nats-Marker-Reason` of a subject delete marker.
+    pub(crate) marker: Option<&'a [u8]>,
+    /// `Nats-Incr`: the counter increment.
+    pub(crate) increment: Option<&'a [u8]>,
+    pub(crate) schedules: bool,
+    pub(crate) sourced: bool,
+    /// Atomic batch ID.
+    pub(crate) batch: Option<&'a [u8]>,
+    pub(crate) batch_seq: Option<u64>,
+    pub(crate) batch_commit: Option<&'a [u8]>,
+    pub(crate) api_level: Option<&'a [u8]>,
+}
+
+impl<'a> PublishHeaders<'a> {
+    /// Reads a header block.
+    #[inline]
+    pub(crate) fn parse(headers: &'a [u8]) -> Self {
+        if headers.is_empty() {
+            return Self::default();
+        }
+        Self::parse_fields(headers)
+    }
+
+    fn parse_fields(headers: &'a [u8]) -> Self {
+        let mut parsed = Self::default();
+        for (name, value) in fields(headers) {
+            let Some(name) = name.strip_prefix(b"Nats-") else { continue };
+            let number = || std::str::from_utf8(value).ok()?.parse().ok();
+            match name {
+                b"Msg-Id" => set_once(&mut parsed.msg_id, Some(value).filter(|id| !id.is_empty())),
+                b"Expected-Stream" => set_once(&mut parsed.expected_stream, Some(value)),
+                b"Expected-Last-Sequence" => set_once(&mut parsed.expected_last_seq, number()),
+                b"Expected-Last-Subject-Sequence" => set_once(&mut parsed.expected_last_subject_seq, number()),
+                b"Expected-Last-Subject-Sequence-Subject" => set_once(&mut parsed.expected_subject, Some(value)),
+                b"Expected-Last-Msg-Id" => set_once(&mut parsed.expected_last_msg_id, Some(value)),
+                b"Rollup" => set_once(&mut parsed.rollup, Some(value).filter(|value| !value.is_empty())),
+                b"TTL" => set_once(&mut parsed.ttl, Some(value).filter(|value| !value.is_empty())),
+                b"Marker-Reason" => set_once(&mut parsed.marker, Some(value)),
+                b"Incr" => set_once(&mut parsed.increment, Some(value)),
+                b"Stream-Source" => parsed.sourced = true,
+                b"Batch-Id" => set_once(&mut parsed.batch, Some(value)),
+                b"Batch-Sequence" => set_once(&mut parsed.batch_seq, number()),
+                b"Batch-Commit" => set_once(&mut parsed.batch_commit, Some(value)),
+                b"Required-Api-Level" => set_once(&mut parsed.api_level, Some(value)),
+                name => parsed.schedules |= name.starts_with(b"Schedule"),
+            }
+        }
+        parsed
+    }
+}
+
+fn set_once<T>(slot: &mut Option<T>, value: Option<T>) {
+    if slot.is_none() {
+        *slot = value;
+    }
+}
+
+/// Names and values of a header block, without its first line.
+pub(crate) fn fields(headers: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let mut rest = headers.get(memchr::memchr(b'\n', headers).map_or(headers.len(), |end| end + 1)..).unwrap_or(&[]);
+    std::iter::from_fn(move || loop {
+        let end = memchr::memchr(b'\n', rest)?;
+        let (line, after) = rest.split_at_checked(end + 1)?;
+        rest = after;
+        let line = line.trim_ascii_end();
+        if let Some(colon) = memchr::memchr(b':', line) {
+            let (name, value) = line.split_at_checked(colon)?;
+            return Some((name, value.get(1..)?.trim_ascii()));
+        }
+    })
+}
+
+/// Writes a header block, with extra lines appended by `more`.
+pub(crate) fn push_with(out: &mut Vec<u8>, headers: &[u8], more: impl FnOnce(&mut Vec<u8>)) {
+    match headers.strip_suffix(b"\r\n") {
+        Some(unterminated) => out.extend_from_slice(unterminated),
+        None => out.extend_from_slice(b"NATS/1.0\r\n"),
+    }
+    more(out);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Like `push_with`, but omits the headers for which `drop` is true.
+pub(crate) fn push_without(
+    out: &mut Vec<u8>,
+    headers: &[u8],
+    drop: impl Fn(&[u8]) -> bool,
+    more: impl FnOnce(&mut Vec<u8>),
+) {
+    out.extend_from_slice(b"NATS/1.0\r\n");
+    for (name, value) in fields(headers).filter(|(name, _)| !drop(name)) {
+        push_line(out, &String::from_utf8_lossy(name), value);
+    }
+    more(out);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Writes a header line with a numeric value.
+pub(crate) fn push_number(out: &mut Vec<u8>, name: &str, number: u64) {
+    push_line(out, name, itoa::Buffer::new().format(number).as_bytes());
+}
+
+/// Writes one line of a header block.
+pub(crate) fn push_line(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+    for part in [name.as_bytes(), b": ", value, b"\r\n"] {
+        out.extend_from_slice(part);
+    }
+}
+
+/// A per-message TTL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ttl {
+    /// The stream's `max_age` applies.
+    StreamDefault,
+    /// Never expires, regardless of `max_age`.
+    Never,
+    /// Expires after this many nanoseconds.
+    After(i64),
+}
+
+const SECOND_NS: i64 = 1_000_000_000;
+
+/// Parses `Nats-TTL`: whole seconds, a duration of at least one second, or `never`. Returns `None` if invalid.
+pub(crate) fn parse_ttl(ttl: &[u8]) -> Option<Ttl> {
+    let text = std::str::from_utf8(ttl).ok()?;
+    if text == "never" {
+        return Some(Ttl::Never);
+    }
+    let ns = match text.parse::<i64>() {
+        Ok(seconds) => seconds.checked_mul(SECOND_NS)?,
+        Err(_) => crate::encoding::times::parse_duration(text)?,
+    };
+    match ns {
+        0 => Some(Ttl::StreamDefault),
+        SECOND_NS.. => Some(Ttl::After(ns)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_publish_headers() {
+        let headers =
+            b"NATS/1.0\r\nA: b\r\nNats-Msg-Id:  x 1 \r\nNats-Expected-Last-Sequence: 7\r\nNats-Rollup: sub\r\n\r\n";
+        let parsed = PublishHeaders::parse(headers);
+        assert_eq!((parsed.msg_id, parsed.expected_last_seq), (Some(&b"x 1"[..]), Some(7)));
+        assert_eq!((parsed.rollup, parsed.ttl, parsed.schedules), (Some(&b"sub"[..]), None, false));
+        assert_eq!(PublishHeaders::parse(b""), PublishHeaders::default());
+        assert!(PublishHeaders::parse(b"NATS/1.0\r\nNats-Schedule-Target: x\r\n\r\n").schedules);
+    }
+
+    #[test]
+    fn parses_ttl_values() {
+        for (text, want) in [
+            ("5", Some(Ttl::After(5 * SECOND_NS))),
+            ("1m30s", Some(Ttl::After(90 * SECOND_NS))),
+            ("never", Some(Ttl::Never)),
+            ("0", Some(Ttl::StreamDefault)),
+            ("500ms", None),
+            ("-1", None),
+            ("x", None),
+        ] {
+            assert_eq!(parse_ttl(text.as_bytes()), want, "{text}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Responses to publishers.
+
+use crate::api::{Address, ApiError, Effects, StreamConfig, StreamContext};
+use crate::encoding::headers::PublishHeaders;
+use crate::entry::InboundMessage;
+use crate::store::{BlockStorage, Store};
+
+/// The outcome of a publish that was not rejected.
+pub(super) enum PublishOutcome {
+    /// Assigned this sequence. An interest stream without a matching consumer does not keep the message.
+    Stored(u64),
+    /// A duplicate of the message with this sequence.
+    Duplicate(u64),
+    /// Staged until its atomic batch commits.
+    Staged,
+    /// Committed an atomic batch: last sequence and message count.
+    BatchCommitted(u64, u64),
+    /// Ended a fast batch: last sequence, message count and batch ID.
+    FastBatchEnded(u64, u64, String),
+    /// Any response has already been sent.
+    Responded,
+}
+
+/// Encodes the PubAcks of one stream.
+#[derive(Debug, Default)]
+pub(super) struct PubAckWriter {
+    /// The PubAck JSON up to the sequence number.
+    ack_prefix: Vec<u8>,
+}
+
+impl PubAckWriter {
+    pub(super) fn new(config: &StreamConfig, domain: &str) -> Self {
+        let text = |text: &str| serde_json::to_string(text).unwrap_or_default();
+        let domain = if domain.is_empty() { String::new() } else { format!(",\"domain\":{}", text(domain)) };
+        let ack_prefix = format!("{{\"stream\":{}{domain},\"seq\":", text(&config.name)).into_bytes();
+        Self { ack_prefix }
+    }
+
+    #[inline]
+    pub(super) fn send(
+        &self,
+        inbound: &InboundMessage<'_>,
+        outcome: &PublishOutcome,
+        store: &mut Store<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) {
+        if inbound.reply.is_empty() || ctx.config.no_ack || matches!(outcome, PublishOutcome::Responded) {
+            return;
+        }
+        let counter_payload = match outcome {
+            PublishOutcome::Stored(seq) if ctx.config.allow_msg_counter => {
+                store.message(*seq).map(|m| m.payload.to_vec())
+            }
+            _ => None,
+        };
+        let mut builder = ctx.out.begin_message(ctx.address());
+        builder.subject(|out| out.extend_from_slice(inbound.reply));
+        builder.payload(|out| match outcome {
+            PublishOutcome::Stored(seq) if counter_payload.is_some() => {
+                let payload = counter_payload.unwrap_or_default();
+                self.push_ack(out, *seq, &[b",", payload.get(1..).unwrap_or(b"}")].concat());
+            }
+            PublishOutcome::Staged | PublishOutcome::Responded => {}
+            PublishOutcome::BatchCommitted(seq, count) => {
+                let id = PublishHeaders::parse(inbound.headers).batch.unwrap_or_default();
+                self.push_batch_ack(out, *seq, &String::from_utf8_lossy(id), *count);
+            }
+            PublishOutcome::FastBatchEnded(seq, count, id) => self.push_batch_ack(out, *seq, id, *count),
+            PublishOutcome::Stored(seq) => self.push_ack(out, *seq, b"}"),
+            PublishOutcome::Duplicate(seq) => self.push_ack(out, *seq, b",\"duplicate\": true}"),
+        });
+    }
+
+    #[inline]
+    fn push_ack(&self, out: &mut Vec<u8>, seq: u64, end: &[u8]) {
+        out.extend_from_slice(&self.ack_prefix);
+        out.extend_from_slice(itoa::Buffer::new().format(seq).as_bytes());
+        out.extend_from_slice(end);
+    }
+
+    fn push_batch_ack(&self, out: &mut Vec<u8>, seq: u64, id: &str, count: u64) {
+        let id = serde_json::to_string(id).unwrap_or_default();
+        self.push_ack(out, seq, format!(",\"batch\":{id},\"count\":{count}}}").as_bytes());
+    }
+}
+
+/// Sends a publisher an error response.
+pub(crate) fn send_rejection(
+    inbound: &InboundMessage<'_>,
+    error: &ApiError,
+    config: &StreamConfig,
+    account: u32,
+    out: &mut Effects,
+) {
+    if inbound.reply.is_empty() || config.no_ack {
+        return;
+    }
+    let ApiError { code, err_code, description } = error;
+    let text = |text: &str| serde_json::to_string(text).unwrap_or_default();
+    let (description, stream) = (text(description), text(&config.name));
+    let error = format!(r#"{{"code":{code},"err_code":{err_code},"description":{description}}}"#);
+    let body = format!(r#"{{"error":{error},"stream":{stream},"seq":0}}"#);
+    out.send(Address { account, watch: 0 }, inbound.reply, b"", b"", body.as_bytes());
+}

@@ -1,0 +1,95 @@
+//! Removal by count, size and age.
+
+use super::{Contents, BY_LIMITS};
+use crate::api::{Discard, StreamConfig, StreamContext};
+use crate::encoding::headers::{PublishHeaders, Ttl};
+use crate::encoding::times::format_duration;
+use crate::entry::InboundMessage;
+use crate::store::BlockStorage;
+
+impl<B: BlockStorage> Contents<B> {
+    /// Removes the oldest messages until all limits hold, after a publish to `subject`.
+    #[inline]
+    pub(crate) fn enforce_limits(&mut self, subject: &[u8], ctx: &mut StreamContext<'_>) {
+        let per_subject = ctx.config.max_msgs_per_subject;
+        if per_subject > 0 {
+            self.trim_subject(subject, per_subject as u64, ctx);
+        }
+        self.enforce_totals(ctx);
+    }
+
+    /// Enforces the count and size limits after a configuration update.
+    pub(crate) fn reconfigure(&mut self, ctx: &mut StreamContext<'_>) {
+        self.expiry.restart_age_scan();
+        self.enforce_per_subject(ctx);
+        self.enforce_totals(ctx);
+    }
+
+    fn enforce_totals(&mut self, ctx: &mut StreamContext<'_>) {
+        let (messages_max, bytes_max) = (ctx.config.max_msgs, ctx.config.max_bytes);
+        if ctx.config.discard == Discard::New || (messages_max <= 0 && bytes_max <= 0) {
+            return;
+        }
+        loop {
+            let totals = self.store.totals();
+            let fits = (messages_max <= 0 || totals.messages as i64 <= messages_max)
+                && (bytes_max <= 0 || totals.bytes as i64 <= bytes_max);
+            if fits || !self.remove(totals.first_seq, BY_LIMITS, ctx) {
+                return;
+            }
+        }
+    }
+
+    /// Enforces `max_msgs_per_subject` on all subjects, after a configuration update.
+    fn enforce_per_subject(&mut self, ctx: &mut StreamContext<'_>) {
+        let limit = ctx.config.max_msgs_per_subject;
+        let over: Vec<Vec<u8>> = match limit {
+            1.. => self.store.subjects().filter(|s| s.count as i64 > limit).map(|s| s.name().to_vec()).collect(),
+            _ => Vec::new(),
+        };
+        over.iter().for_each(|subject| self.trim_subject(subject, limit as u64, ctx));
+    }
+
+    /// Removes all but the newest `count` messages of a subject.
+    pub(crate) fn trim_subject(&mut self, subject: &[u8], count: u64, ctx: &mut StreamContext<'_>) {
+        while let Some(first) = self.store.subject_by_name(subject).filter(|s| s.count > count).map(|s| s.first) {
+            if !self.remove(first, BY_LIMITS, ctx) {
+                return;
+            }
+        }
+    }
+
+    /// Removes the messages whose TTL or `max_age` has passed.
+    pub(crate) fn expire(&mut self, ctx: &mut StreamContext<'_>) {
+        while let Some(seq) = self.expiry.pop_deadline(ctx.time_ns) {
+            self.expire_one(seq, ctx);
+        }
+        while let Some(seq) = self.expiry.next_too_old(&mut self.store, ctx.config, ctx.time_ns) {
+            self.expire_one(seq, ctx);
+        }
+    }
+
+    /// Returns when the next message expires.
+    pub(crate) fn expiry_due_ns(&mut self, config: &StreamConfig) -> Option<i64> {
+        self.expiry.due_ns(&mut self.store, config)
+    }
+
+    /// Removes an expired message. The last one on a subject leaves a delete marker if configured.
+    fn expire_one(&mut self, seq: u64, ctx: &mut StreamContext<'_>) {
+        let marker_ttl = ctx.config.subject_delete_marker_ttl;
+        let mut marked = None;
+        if marker_ttl > 0 {
+            let message = self.store.message(seq).filter(|m| PublishHeaders::parse(m.headers).marker.is_none());
+            let subject = message.map(|message| message.subject.to_vec());
+            marked = subject.filter(|name| self.store.subject_by_name(name).is_some_and(|subject| subject.count == 1));
+        }
+        self.remove(seq, BY_LIMITS, ctx);
+        if let Some(subject) = marked {
+            let ttl = format_duration(marker_ttl);
+            let headers =
+                format!("NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: {ttl}\r\nNats-Rollup: sub\r\n\r\n");
+            let marker = InboundMessage { subject: &subject, headers: headers.as_bytes(), ..InboundMessage::default() };
+            self.append(&marker, ctx.time_ns, Ttl::After(marker_ttl), ctx.is_leader);
+        }
+    }
+}

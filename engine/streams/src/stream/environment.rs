@@ -1,0 +1,67 @@
+//! The values that every part of a stream reads: settings, clock and role.
+
+use natsfleet_core::hash::Rng;
+
+use crate::api::{ClockStep, Effects, StreamConfig, StreamContext, StreamSetup, CLOCK_STEP_NS};
+
+/// Owns the values that parts borrow through a [`StreamContext`].
+#[derive(Debug)]
+pub(super) struct Environment {
+    setup: StreamSetup,
+    config: StreamConfig,
+    time_ns: i64,
+    is_leader: bool,
+    rng: Rng,
+}
+
+impl Environment {
+    pub(super) fn new(setup: StreamSetup, config: StreamConfig) -> Self {
+        Self { rng: Rng::new(setup.seed), setup, config, time_ns: i64::MIN, is_leader: false }
+    }
+
+    #[inline]
+    pub(super) fn context<'a>(&'a mut self, out: &'a mut Effects) -> StreamContext<'a> {
+        let Self { setup, config, time_ns, is_leader, rng } = self;
+        StreamContext { setup, config, time_ns: *time_ns, is_leader: *is_leader, rng, out }
+    }
+
+    #[inline]
+    pub(super) fn setup(&self) -> &StreamSetup {
+        &self.setup
+    }
+
+    #[inline]
+    pub(super) fn config(&self) -> &StreamConfig {
+        &self.config
+    }
+
+    /// Returns the previous configuration.
+    pub(super) fn replace_config(&mut self, config: StreamConfig) -> StreamConfig {
+        std::mem::replace(&mut self.config, config)
+    }
+
+    #[inline]
+    pub(super) fn is_leader(&self) -> bool {
+        self.is_leader
+    }
+
+    pub(super) fn set_leader(&mut self, is_leader: bool) {
+        self.is_leader = is_leader;
+    }
+
+    pub(super) fn time_ns(&self) -> i64 {
+        self.time_ns
+    }
+
+    /// Follows an entry's timestamp. The clock is monotonic unless the leader's clock was stepped back.
+    #[inline]
+    pub(super) fn advance_clock(&mut self, time_ns: i64) -> Option<ClockStep> {
+        if time_ns < self.time_ns.saturating_sub(CLOCK_STEP_NS) {
+            let by_ns = self.time_ns.saturating_sub(time_ns);
+            self.time_ns = time_ns;
+            return Some(ClockStep { by_ns, to_ns: time_ns });
+        }
+        self.time_ns = self.time_ns.max(time_ns);
+        None
+    }
+}

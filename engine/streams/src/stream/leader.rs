@@ -1,0 +1,66 @@
+//! Decides when the leader delivers, proposes time records and retries failed writes.
+
+use crate::api::Effects;
+use crate::entry::{push_record, RecordKind};
+
+/// Delay between retries of failed block writes.
+const RETRY_NS: i64 = 500_000_000;
+
+/// Minimum interval between proposed time records.
+const TIME_RECORD_INTERVAL_NS: i64 = 250_000_000;
+
+/// The leader's pauses and rate limits. Not replicated.
+#[derive(Debug, Default)]
+pub(super) struct LeaderSchedule {
+    /// Delivery is suspended for a leadership transfer.
+    transferring: bool,
+    /// The router has paused its deliveries until a route catches up.
+    paused: bool,
+    /// When a time record was last proposed.
+    time_proposed_ns: i64,
+    /// When failed block writes were last retried.
+    last_retry_ns: i64,
+}
+
+impl LeaderSchedule {
+    /// Starts over after a leadership change. The router's pause stays in effect.
+    pub(super) fn reset(&mut self) {
+        *self = Self { paused: self.paused, ..Self::default() };
+    }
+
+    pub(super) fn set_transferring(&mut self, transferring: bool) {
+        self.transferring = transferring;
+    }
+
+    pub(super) fn set_paused(&mut self, paused: bool) {
+        self.paused = paused;
+    }
+
+    #[inline]
+    pub(super) fn may_deliver(&self) -> bool {
+        !self.transferring && !self.paused
+    }
+
+    pub(super) fn retry_due_ns(&self) -> i64 {
+        self.last_retry_ns + RETRY_NS
+    }
+
+    /// Returns whether failed writes are due for a retry, and if so records the attempt.
+    pub(super) fn begin_retry(&mut self, now_ns: i64) -> bool {
+        let is_due = now_ns >= self.retry_due_ns();
+        if is_due {
+            self.last_retry_ns = now_ns;
+        }
+        is_due
+    }
+
+    /// Returns when to propose the time record for an expiry at `expiry_ns`.
+    pub(super) fn time_record_due_ns(&self, expiry_ns: i64) -> i64 {
+        expiry_ns.max(self.time_proposed_ns + TIME_RECORD_INTERVAL_NS)
+    }
+
+    pub(super) fn propose_time(&mut self, now_ns: i64, out: &mut Effects) {
+        self.time_proposed_ns = now_ns;
+        push_record(&mut out.propose, RecordKind::Time, |_| {});
+    }
+}
