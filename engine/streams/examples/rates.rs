@@ -1,5 +1,5 @@
-//! Measures stream publish and delivery rates, and the cost of millions of messages: `cargo run --release --example
-//! rates`.
+//! Measures stream publish and delivery rates, and the cost of millions of messages:
+//! `cargo run --release --example rates`.
 //!
 //! Entries are applied directly, bypassing the WAL. Figures are for one core.
 

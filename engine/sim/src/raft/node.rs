@@ -225,8 +225,7 @@ impl Node {
         let (mut ready, mut packets) = (Ready::default(), Vec::new());
         raft.take_early_packets(now_ns, &mut packets);
         raft.ready(now_ns, &mut ready);
-        let dead = self.crash_pending;
-        if !dead {
+        if !self.crash_pending {
             packets.append(&mut ready.packets);
             self.handle_ready(ready, now_ns, checker)?;
         }

@@ -90,16 +90,16 @@ impl SimStream {
         };
         let (stream, report) =
             Stream::open(setup, config(self.group)?, self.files.clone()).map_err(|error| error.to_string())?;
-        let machine = self.checkpoints.get(&report.applied).copied();
-        let machine = machine.ok_or_else(|| format!("opened at index {}, which has no checkpoint", report.applied))?;
-        if stream.running_hash() != machine.stream {
+        let model = self.checkpoints.get(&report.applied).copied();
+        let model = model.ok_or_else(|| format!("opened at index {}, which has no checkpoint", report.applied))?;
+        if stream.running_hash() != model.stream {
             return Err(format!("hash mismatch after opening at index {}", report.applied));
         }
         if stream.is_corrupt() {
             return Err(format!("messages are lost: {:?}", report.warnings));
         }
         self.stream = Some(stream);
-        Ok(machine)
+        Ok(model)
     }
 
     /// Drops the volatile state, as on process exit.
@@ -179,8 +179,8 @@ impl SimStream {
     }
 
     /// Ends the snapshot for a follower.
-    pub fn end_snapshot(&mut self, from: PeerId) {
-        if let (Some(outgoing), Some(stream)) = (self.outgoing.remove(&from), &mut self.stream) {
+    pub fn end_snapshot(&mut self, to: PeerId) {
+        if let (Some(outgoing), Some(stream)) = (self.outgoing.remove(&to), &mut self.stream) {
             stream.end_export(outgoing.export);
         }
     }
@@ -189,7 +189,7 @@ impl SimStream {
 /// A snapshot being received. It replaces the stream once complete.
 #[derive(Debug, Default)]
 pub struct IncomingSnapshot {
-    machine: ModelState,
+    model: ModelState,
     files: FaultyBlocks,
 }
 
@@ -197,8 +197,8 @@ impl IncomingSnapshot {
     /// Stores the next chunk.
     pub fn receive_chunk(&mut self, number: u32, data: &[u8]) -> Result<(), String> {
         if number == 0 {
-            let machine = ModelState::decode(data).ok_or("received a malformed snapshot")?;
-            *self = Self { machine, files: FaultyBlocks::default() };
+            let model = ModelState::decode(data).ok_or("received a malformed snapshot")?;
+            *self = Self { model, files: FaultyBlocks::default() };
             return Ok(());
         }
         match import(&mut self.files, data) {
@@ -209,7 +209,7 @@ impl IncomingSnapshot {
 
     /// Opens the completed snapshot.
     pub fn finish(self, group: GroupId) -> Result<(ModelState, SimStream), String> {
-        let checkpoints = BTreeMap::from([(self.machine.index, self.machine)]);
+        let checkpoints = BTreeMap::from([(self.model.index, self.model)]);
         let mut sim_stream =
             SimStream { group, files: self.files, stream: None, checkpoints, outgoing: BTreeMap::new() };
         Ok((sim_stream.open()?, sim_stream))

@@ -1,8 +1,8 @@
 //! Converts the file store inside a backup of nats-server 2.10 to 2.14 to archive entries.
 //!
-//! Blocks still hold deleted messages, and `index.db`, which lists them, comes last. So the caller passes over the blocks
-//! twice: [`FileStoreReader::scan`], then [`FileStoreReader::convert`]. Record checksums are not verified; the S2 stream
-//! around the archive has its own.
+//! Blocks still hold deleted messages, and `index.db`, which lists them, comes last. So the caller passes over the
+//! blocks twice: [`FileStoreReader::scan`], then [`FileStoreReader::convert`]. Record checksums are not verified; the
+//! S2 stream around the archive has its own.
 
 use std::collections::BTreeMap;
 

@@ -14,8 +14,8 @@ pub(crate) struct AckSubject<'a> {
 }
 
 impl<'a> AckSubject<'a> {
-    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<seq>.<consumer seq>.<time>.<pending>`, or the form with domain and
-    /// account before the stream.
+    /// Reads `$JS.ACK.<stream>.<consumer>.<deliveries>.<seq>.<consumer seq>.<time>.<pending>`, or the form with domain
+    /// and account before the stream.
     pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
         let rest = subject.strip_prefix(b"$JS.ACK.")?;
         let count = rest.split(|&byte| byte == b'.').count();

@@ -266,7 +266,7 @@ impl Consumer {
         if self.position.policy != AckPolicy::None {
             self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns(attempts));
         }
-        let watch = ctx.sent.push(DeliveryRef { consumer: self.number, request, seq });
+        let watch = ctx.recent_deliveries.push(DeliveryRef { consumer: self.number, request, seq });
         let address =
             Address { account: ctx.setup.account, watch: u64::from(ctx.setup.group) << 32 | u64::from(watch) };
         let delivery = Delivery {

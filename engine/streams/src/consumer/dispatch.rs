@@ -51,7 +51,7 @@ impl Consumers {
         ctx: &mut ConsumerContext<'_, B>,
     ) {
         let watch = Reader(message.payload).u64().unwrap_or(0);
-        let Some(delivered) = ctx.sent.find(watch as u32) else { return };
+        let Some(delivered) = ctx.recent_deliveries.find(watch as u32) else { return };
         if let Some(consumer) = self.get_mut(delivered.consumer) {
             consumer.handle_undelivered(delivered, ctx.now_ns);
             self.wake(delivered.consumer);

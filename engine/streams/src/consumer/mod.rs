@@ -44,7 +44,7 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) store: &'a mut Store<B>,
     pub(crate) out: &'a mut Effects,
     pub(crate) setup: &'a StreamSetup,
-    pub(crate) sent: &'a mut RecentDeliveries,
+    pub(crate) recent_deliveries: &'a mut RecentDeliveries,
     pub(crate) rng: &'a mut Rng,
     pub(crate) now_ns: i64,
 }

@@ -19,5 +19,5 @@ pub(crate) fn with_read_check<B: BlockStorage, T>(
 ) -> Result<T, ApiError> {
     store.take_unavailable();
     let result = read(store);
-    store.take_unavailable().map_or(Ok(result), |fault| Err(ApiError::new(ErrorCode::StoreFailed, fault.to_string())))
+    store.take_unavailable().map_or(Ok(result), |error| Err(ApiError::new(ErrorCode::StoreFailed, error.to_string())))
 }

@@ -23,33 +23,33 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Sets the size of future segments, and how many are kept.
     pub fn resize_wal(&mut self, segment_bytes: u64, segments_kept: usize) {
         (self.settings.segment_bytes, self.settings.segments_kept) = (segment_bytes, segments_kept);
-        self.log.resize(segment_bytes);
+        self.wal.resize(segment_bytes);
     }
 
     /// Starts a new segment and schedules all existing ones for eviction.
     pub fn flush_wal(&mut self, now_ns: u64) {
-        self.eviction.flushed_to = self.log.rotate(now_ns);
+        self.eviction.flushed_to = self.wal.rotate(now_ns);
         // Followers get time to fetch the latest entries, which spares them a snapshot.
         self.eviction.due_ns = now_ns + RETRY_NS;
     }
 
     /// Returns whether segments from before `flush_wal` remain.
     pub fn is_flushing(&self) -> bool {
-        self.log.oldest().is_some_and(|oldest| oldest <= self.eviction.flushed_to)
+        self.wal.oldest().is_some_and(|oldest| oldest <= self.eviction.flushed_to)
     }
 
     /// Returns the newest segment to evict.
     fn eviction_target(&self) -> Option<u64> {
-        let kept = if self.log.space_error().is_some() { 1 } else { self.settings.segments_kept.max(2) };
-        self.log.before_newest(kept).max(self.is_flushing().then_some(self.eviction.flushed_to))
+        let kept = if self.wal.space_error().is_some() { 1 } else { self.settings.segments_kept.max(2) };
+        self.wal.before_newest(kept).max(self.is_flushing().then_some(self.eviction.flushed_to))
     }
 
     pub(super) fn eviction_due_ns(&self) -> Option<u64> {
-        self.eviction_target().filter(|_| self.log.fault().is_none()).map(|_| self.eviction.due_ns)
+        self.eviction_target().filter(|_| self.wal.fault().is_none()).map(|_| self.eviction.due_ns)
     }
 
     pub(super) fn evict(&mut self, now_ns: u64, out: &mut Ready) {
-        let can_write = self.log.fault().is_none();
+        let can_write = self.wal.fault().is_none();
         if can_write && (self.pending_writes.unreferenced.is_some() || self.remove_unreferenced(now_ns)) {
             return;
         }
@@ -63,7 +63,7 @@ impl<F: WalFiles> MultiRaft<F> {
         for replica in self.replicas.values_mut() {
             let Some(last) = replica.log.indexes_up_to_segment(to).last() else { continue };
             replica.compact(last);
-            replica.log.drain_released().for_each(|segment| self.log.release(segment));
+            replica.log.drain_released().for_each(|segment| self.wal.release(segment));
             if replica.checkpoint < last {
                 out.needs_checkpoint.push(replica.group);
             }
@@ -72,7 +72,7 @@ impl<F: WalFiles> MultiRaft<F> {
             let bytes: u64 = slots.map(|slot| u64::from(slot.bytes)).sum();
             if bytes < budget {
                 budget -= bytes;
-                self.pending_writes.relocate_entries(replica, &remaining, &mut self.log);
+                self.pending_writes.relocate_entries(replica, &remaining, &mut self.wal);
             }
         }
     }
@@ -80,11 +80,11 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Removes the oldest unreferenced segments, once every group's compacted index is persisted. Returns false if
     /// there are none.
     fn remove_unreferenced(&mut self, now_ns: u64) -> bool {
-        let Some(unreferenced) = self.log.last_unreferenced() else { return false };
+        let Some(unreferenced) = self.wal.last_unreferenced() else { return false };
         let behind = self.replicas.values().filter(|replica| replica.log.compacted() > replica.persisted_compacted);
         let behind: Vec<GroupId> = behind.map(|replica| replica.group).collect();
         match behind.is_empty() {
-            true => self.log.remove_to(unreferenced),
+            true => self.wal.remove_to(unreferenced),
             false => self.pending_writes.unreferenced = Some(unreferenced),
         }
         for group in behind {

@@ -264,7 +264,7 @@ impl Replica {
             if peer == me {
                 stable
             } else {
-                leader_state.map_progress_or(peer, 0, |o| o.matched)
+                leader_state.map_progress_or(peer, 0, |progress| progress.matched)
             }
         });
         if quorum_value > self.commit && self.log.term(quorum_value) == Some(self.term) {

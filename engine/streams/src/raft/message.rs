@@ -174,14 +174,14 @@ impl Envelope {
                 writer.u8(13);
                 writer.u64(*round);
             }
-            Message::SurveyResponse(status) => {
+            Message::SurveyResponse(response) => {
                 writer.u8(14);
-                [status.round, status.last, status.last_term, status.applied]
+                [response.round, response.last, response.last_term, response.applied]
                     .into_iter()
                     .for_each(|number| writer.u64(number));
-                writer.u8(status.has_leader.into());
-                writer.u8(status.promotable.into());
-                status.members.encode(&mut writer);
+                writer.u8(response.has_leader.into());
+                writer.u8(response.promotable.into());
+                response.members.encode(&mut writer);
             }
             Message::Invite => writer.u8(12),
             Message::ForwardedJoin { peer } => {

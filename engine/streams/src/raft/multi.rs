@@ -25,7 +25,7 @@ const IN_FLIGHT_ENTRIES: u64 = 8;
 /// All Raft groups of this process, sharing one WAL.
 #[derive(Debug)]
 pub struct MultiRaft<F> {
-    pub(super) log: Wal<F>,
+    pub(super) wal: Wal<F>,
     pub(super) settings: RaftConfig,
     pub(super) rng: Rng,
     /// See `peer_id`.
@@ -55,21 +55,21 @@ impl<F: WalFiles> MultiRaft<F> {
     pub fn open(files: F, settings: RaftConfig, now_ns: u64) -> Result<(Self, Vec<RecoveredGroup>), FileError> {
         let mut rng = Rng::new(settings.seed);
         let mut replay = WalReplay::default();
-        let mut log = Wal::open(files, settings.segment_bytes, rng.next_u64(), |event| replay.handle_event(event))?;
+        let mut wal = Wal::open(files, settings.segment_bytes, rng.next_u64(), |event| replay.handle_event(event))?;
         if let Some(kind) = replay.unknown_kind {
             return Err(FileError::Other(format!("the WAL has a record of unknown format (kind {kind})")));
         }
-        log.set_sync_interval(settings.sync_interval_ns);
-        if log.segment_count() == 0 {
+        wal.set_sync_interval(settings.sync_interval_ns);
+        if wal.segment_count() == 0 {
             // The peer ID derives from the WAL ID, so persist it before other nodes learn it.
-            log.sync(now_ns, true, |_| {})?;
+            wal.sync(now_ns, true, |_| {})?;
         }
-        let stored_epoch = replay.storage_epoch((log.id() >> 32) as u32 | 1);
+        let stored_epoch = replay.storage_epoch((wal.id() >> 32) as u32 | 1);
         let storage_epoch = stored_epoch.unwrap_or_else(|| (rng.next_u64() >> 32) as u32 | 1);
         let (recovered, notices) = replay.finish(settings.node);
         let incarnation = (rng.next_u64() >> 32) as u32;
-        let mut groups = Self {
-            log,
+        let mut raft = Self {
+            wal,
             nodes: Nodes::new(settings.node, incarnation, settings.election_timeout_ns),
             settings,
             rng,
@@ -89,20 +89,20 @@ impl<F: WalFiles> MultiRaft<F> {
             failed_reads: Vec::new(),
             notices,
         };
-        let found = recovered.into_iter().map(|recovered| groups.restore_replica(recovered, now_ns)).collect();
-        groups.refresh_peers();
-        Ok((groups, found))
+        let found = recovered.into_iter().map(|recovered| raft.restore_replica(recovered, now_ns)).collect();
+        raft.refresh_peers();
+        Ok((raft, found))
     }
 
     fn restore_replica(&mut self, recovered: RecoveredReplica, now_ns: u64) -> RecoveredGroup {
-        let RecoveredReplica { replica, corrupt: damaged } = recovered;
+        let RecoveredReplica { replica, corrupt } = recovered;
         let group = replica.group;
         for index in replica.log.compacted() + 1..=replica.log.last_index() {
-            self.log.retain(replica.log.slot(index).map_or(0, |slot| slot.position.segment));
+            self.wal.retain(replica.log.slot(index).map_or(0, |slot| slot.position.segment));
         }
         self.replicas.insert(group, Box::new(replica));
         self.with_replica(group, now_ns, |replica, ctx| {
-            match damaged && ctx.settings.fence_on_corruption && !replica.members().target_nodes.is_empty() {
+            match corrupt && ctx.settings.fence_on_corruption && !replica.members().target_nodes.is_empty() {
                 true => replica.fence(ctx),
                 false => replica.due_ns = now_ns + ctx.settings.election_timeout_ns,
             }
@@ -134,7 +134,7 @@ impl<F: WalFiles> MultiRaft<F> {
             settings: &self.settings,
             nodes: &self.nodes,
             rng: &mut self.rng,
-            wal_failed: self.log.fault().is_some(),
+            wal_failed: self.wal.fault().is_some(),
             outbox: &mut self.outbox,
             snapshots: &mut self.snapshots,
             changes: &mut self.changes,
@@ -180,11 +180,11 @@ impl<F: WalFiles> MultiRaft<F> {
         match self.replicas.get_mut(&group) {
             // The configuration was lost to corruption.
             Some(existing) if existing.members().target_nodes.is_empty() => {
-                let floor = existing.log.compacted();
+                let compacted = existing.log.compacted();
                 let alone = members.voters.len() == 1 && members.voters[0].node == me.node;
                 let new_members =
                     if alone { ConfState::initial(&[me]) } else { ConfState { voters: Vec::new(), ..members } };
-                (existing.me, existing.members) = (me, vec![(floor, new_members)]);
+                (existing.me, existing.members) = (me, vec![(compacted, new_members)]);
                 if !alone {
                     self.with_replica(group, now_ns, |replica, ctx| replica.reset(ctx));
                 }
@@ -217,7 +217,7 @@ impl<F: WalFiles> MultiRaft<F> {
     pub fn remove(&mut self, group: GroupId) {
         if let Some(mut replica) = self.replicas.remove(&group) {
             replica.log.reset(0, 0);
-            replica.log.drain_released().for_each(|segment| self.log.release(segment));
+            replica.log.drain_released().for_each(|segment| self.wal.release(segment));
             self.removed.push((group, replica.serial.wrapping_add(1)));
             self.with_timers.remove(&group);
             self.membership_changed = true;
@@ -238,7 +238,7 @@ impl<F: WalFiles> MultiRaft<F> {
     /// `Ready::committed` has that index with the current term; a different term means it was overwritten.
     pub fn propose(&mut self, group: GroupId, data: impl Into<Arc<Vec<u8>>>, now_ns: u64) -> Result<u64, RaftError> {
         let is_leader = self.replicas.get(&group).is_some_and(|replica| replica.leader_state().is_some());
-        if let Some(fault) = self.log.fault().filter(|_| is_leader) {
+        if let Some(fault) = self.wal.fault().filter(|_| is_leader) {
             return Err(RaftError::Wal(fault.clone()));
         }
         self.run_command(group, now_ns, |replica, ctx| replica.propose(data.into(), ctx))
@@ -263,7 +263,7 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Returns an error if the WAL is full or nearly full. Only proposals that free space should be made then.
     pub fn space_error(&self) -> Option<&FileError> {
-        self.log.space_error()
+        self.wal.space_error()
     }
 
     /// Tells the other nodes whether this one's disk is full.
@@ -284,14 +284,15 @@ impl<F: WalFiles> MultiRaft<F> {
         self.nodes.meta_id = meta_id;
     }
 
-    /// Visits a group's proposals after index `after`, committed or not. The error is the first index that cannot be read.
+    /// Visits a group's proposals after index `after`, committed or not. The error is the first index that cannot be
+    /// read.
     pub fn replay(&mut self, group: GroupId, after: u64, mut visit: impl FnMut(u64, &[u8])) -> Result<(), u64> {
         let Some(replica) = self.replicas.get(&group) else { return Ok(()) };
         for index in after + 1..=replica.log.last_index() {
             let slot = replica.log.slot(index).ok_or(index)?;
             match (slot.entry_type, &slot.data) {
                 (EntryType::Normal, Some(data)) => visit(index, data),
-                (EntryType::Normal, None) => visit(index, &self.log.read(slot.position, slot.bytes).ok_or(index)?),
+                (EntryType::Normal, None) => visit(index, &self.wal.read(slot.position, slot.bytes).ok_or(index)?),
                 _ => {}
             }
         }
@@ -305,7 +306,7 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Returns the last WAL write error, if any. The latest commands are then not durable.
     pub fn fault(&self) -> Option<&FileError> {
-        self.log.fault()
+        self.wal.fault()
     }
 
     /// Starts a ReadIndex request. The result arrives in `Ready::reads`.
@@ -385,10 +386,10 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Returns when `tick` and `ready` next have work, absent other input.
     pub fn next_due_ns(&self) -> Option<u64> {
-        let log = self.log.marker_due_ns().into_iter().chain(self.log.retry_ns()).chain(self.eviction_due_ns());
-        let due_ns = log.chain([self.due_ns]).min();
+        let wal = self.wal.marker_due_ns().into_iter().chain(self.wal.retry_ns()).chain(self.eviction_due_ns());
+        let due_ns = wal.chain([self.due_ns]).min();
         let busy =
-            !self.dirty.is_empty() || self.nodes.has_packets() || self.log.is_pending() && self.log.fault().is_none();
+            !self.dirty.is_empty() || self.nodes.has_packets() || self.wal.is_pending() && self.wal.fault().is_none();
         if busy { Some(0) } else { due_ns }.filter(|due_ns| *due_ns < u64::MAX)
     }
 
@@ -422,7 +423,7 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Syncs the WAL and marks it as cleanly closed. Call last, before the process exits.
     pub fn close(&mut self, now_ns: u64) {
-        self.log.finish(now_ns);
+        self.wal.finish(now_ns);
     }
 
     /// Returns the local status of a group.
@@ -489,6 +490,6 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Returns the underlying segment storage.
     pub fn files(&mut self) -> &mut F {
-        self.log.files()
+        self.wal.files()
     }
 }

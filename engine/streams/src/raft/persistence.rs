@@ -200,8 +200,8 @@ impl GroupReplay {
         let latest = self.members.last_key_value().map_or(&members, |(_, latest)| latest);
         let sole_voter = latest.voters.first().filter(|peer| latest.voters.len() == 1 && peer.node == node);
         let sole_voter = sole_voter.filter(|_| latest.voters_outgoing.is_empty()).copied();
-        // Without a hard state, keep the entries: they may be the only copy. The membership settles that once it is
-        // known.
+        // Without a hard state, keep the entries: they may be the only copy. If the group turns out to have other
+        // members, the replica is reset then.
         let is_stateless = storage_epoch == 0;
         let me = sole_voter.filter(|_| is_stateless).unwrap_or(PeerId { node, storage_epoch });
         let alone = sole_voter == Some(me);

@@ -140,17 +140,17 @@ impl Replica {
             self.forget_leader(from.node, ctx);
         }
         if self.started {
-            let status = self.survey_response(round, self.has_leader_other_than(from, ctx));
-            self.send(from, Message::SurveyResponse(status), ctx);
+            let response = self.survey_response(round, self.has_leader_other_than(from, ctx));
+            self.send(from, Message::SurveyResponse(response), ctx);
         }
     }
 
-    pub(super) fn handle_survey_response(&mut self, from: PeerId, term: u64, status: SurveyResponse) {
+    pub(super) fn handle_survey_response(&mut self, from: PeerId, term: u64, response: SurveyResponse) {
         let recovery = &mut self.recovery;
-        if recovery.round == Some(status.round) {
+        if recovery.round == Some(response.round) {
             recovery.highest_term = recovery.highest_term.max(term);
             recovery.responses.retain(|peer, _| peer.node != from.node);
-            recovery.responses.insert(from, status);
+            recovery.responses.insert(from, response);
         }
     }
 
@@ -162,7 +162,7 @@ impl Replica {
         self.recovery.cancel();
         responses.insert(self.me, self.survey_response(0, false));
         let nodes: BTreeSet<u32> =
-            responses.values().flat_map(|status| status.members.target_nodes.iter().copied()).collect();
+            responses.values().flat_map(|response| response.members.target_nodes.iter().copied()).collect();
         if was_open
             && self.is_complete(&nodes, &responses, ctx)
             && is_stuck(&responses)
@@ -242,7 +242,8 @@ impl Replica {
         self.recovery.rescue = None;
     }
 
-    /// Whether the group recovered without this replica, whose log may then hold acknowledged entries that the leader lacks.
+    /// Whether the group recovered without this replica, whose log may then hold acknowledged entries that the leader
+    /// lacks.
     pub(super) fn missed_recovery(&self, leader: PeerId) -> bool {
         self.is_from_earlier_epoch() && self.vote != leader && self.log.last_index().max(self.applying_index) > 0
     }
@@ -277,14 +278,14 @@ fn is_stuck(responses: &BTreeMap<PeerId, SurveyResponse>) -> bool {
         let votes = |peer| responses.get(&peer).is_some_and(|voter| voter.log() <= candidate.log());
         candidate.promotable && candidate.members.has_quorum(votes)
     };
-    !responses.values().any(|status| status.has_leader || can_win(status))
+    !responses.values().any(|response| response.has_leader || can_win(response))
 }
 
 /// The most up-to-date replica: the best log, unless a stream of the same epoch has applied more than that log has.
 fn most_up_to_date(responses: &BTreeMap<PeerId, SurveyResponse>) -> Option<PeerId> {
-    let (by_log, log) = responses.iter().max_by_key(|(peer, status)| (status.log(), Reverse(**peer)))?;
+    let (by_log, log) = responses.iter().max_by_key(|(peer, response)| (response.log(), Reverse(**peer)))?;
     let ahead = responses
         .iter()
-        .filter(|(_, status)| status.applied > log.last && epoch(status.last_term) == epoch(log.last_term));
-    Some(*ahead.max_by_key(|(peer, status)| (status.applied, Reverse(**peer))).map_or(by_log, |(peer, _)| peer))
+        .filter(|(_, response)| response.applied > log.last && epoch(response.last_term) == epoch(log.last_term));
+    Some(*ahead.max_by_key(|(peer, response)| (response.applied, Reverse(**peer))).map_or(by_log, |(peer, _)| peer))
 }

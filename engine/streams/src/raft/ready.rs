@@ -54,11 +54,11 @@ impl<F: WalFiles> MultiRaft<F> {
         self.replicate(now_ns);
         let mut dirty = std::mem::take(&mut self.dirty);
         self.pending_writes.groups.extend(&dirty);
-        if self.log.fault().is_some() {
+        if self.wal.fault().is_some() {
             // Retry all groups that are waiting for the WAL.
             dirty = self.pending_writes.groups.iter().copied().collect();
         }
-        if !self.log.is_backing_off(now_ns) {
+        if !self.wal.is_backing_off(now_ns) {
             self.append_unstable();
             self.sync(now_ns);
         }
@@ -69,7 +69,7 @@ impl<F: WalFiles> MultiRaft<F> {
             self.advance_group(group, now_ns, out);
         }
         self.evict(now_ns, out);
-        self.log.maintain(now_ns);
+        self.wal.maintain(now_ns);
         for envelope in std::mem::take(&mut self.outbox) {
             // Drop messages that depend on unsynced state. The peer will retry.
             if !self.pending_writes.groups.contains(&envelope.group) || matches!(envelope.message, Message::TimeoutNow)
@@ -89,13 +89,13 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Appends pending removals, hard states and entries to the WAL.
     fn append_unstable(&mut self) {
         for &(group, serial) in &self.removed {
-            self.log.append(&Record { group, serial, kind: REMOVED, index: 0, term: 0, body: &[] });
+            self.wal.append(&Record { group, serial, kind: REMOVED, index: 0, term: 0, body: &[] });
         }
         for group in &self.pending_writes.groups {
             let Some(replica) = self.replicas.get_mut(group) else { continue };
             if replica.hard_state_dirty {
                 replica.serial = replica.serial.wrapping_add(1);
-                self.log.append_with(|to| encode_hard_state(replica, replica.serial, to));
+                self.wal.append_with(|to| encode_hard_state(replica, replica.serial, to));
                 (replica.hard_state_dirty, replica.persisted_compacted) = (false, replica.log.compacted());
                 self.pending_writes.must_sync = true;
             }
@@ -104,7 +104,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 replica.serial = replica.serial.wrapping_add(1);
                 let body = slot.data.as_deref().map_or(&[][..], |data| data);
                 let (serial, kind, term) = (replica.serial, entry_record_kind(slot.entry_type, false), slot.term);
-                let offset = self.log.append(&Record { group: *group, serial, kind, index, term, body });
+                let offset = self.wal.append(&Record { group: *group, serial, kind, index, term, body });
                 self.pending_writes.unstable.push(UnstableEntry { group: *group, index, term, offset });
                 replica.logged = index;
             }
@@ -114,13 +114,13 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Syncs the WAL once for all groups.
     fn sync(&mut self, now_ns: u64) {
         // The end of the previous run's segment is fixed only once a new segment follows it.
-        let first = self.pending_writes.segment == 0 && self.log.segment_count() > 0;
-        if !self.log.is_pending() && self.log.fault().is_none() && !first {
+        let first = self.pending_writes.segment == 0 && self.wal.segment_count() > 0;
+        if !self.wal.is_pending() && self.wal.fault().is_none() && !first {
             return self.pending_writes.groups.clear();
         }
         let (replicas, storage_epoch) = (&self.replicas, self.storage_epoch);
         let must_sync = std::mem::take(&mut self.pending_writes.must_sync);
-        let written = self.log.sync(now_ns, must_sync, |table| {
+        let written = self.wal.sync(now_ns, must_sync, |table| {
             encode_group_table(storage_epoch, replicas.values().map(|replica| &**replica), table);
         });
         let position = match written {
@@ -150,9 +150,9 @@ impl<F: WalFiles> MultiRaft<F> {
             let replica = self.replicas.get_mut(&group);
             let Some(replica) = replica else { continue };
             if replica.log.set_position(index, term, position) {
-                self.log.retain(position.segment);
+                self.wal.retain(position.segment);
             }
-            replica.log.drain_released().for_each(|segment| self.log.release(segment));
+            replica.log.drain_released().for_each(|segment| self.wal.release(segment));
         }
         for group in std::mem::take(&mut self.pending_writes.groups) {
             if let Some(replica) = self.replicas.get_mut(&group) {
@@ -163,7 +163,7 @@ impl<F: WalFiles> MultiRaft<F> {
             self.replicas.values_mut().for_each(|replica| replica.persisted_compacted = replica.log.compacted());
         }
         if let Some(unreferenced) = self.pending_writes.unreferenced.take() {
-            self.log.remove_to(unreferenced);
+            self.wal.remove_to(unreferenced);
         }
     }
 
@@ -192,7 +192,7 @@ impl<F: WalFiles> MultiRaft<F> {
             out.roles.push((group, role));
         }
         replica.compact(0);
-        replica.log.drain_released().for_each(|segment| self.log.release(segment));
+        replica.log.drain_released().for_each(|segment| self.wal.release(segment));
         let config_index = replica.members.last().map_or(0, |(index, _)| *index);
         let config_changed = std::mem::replace(&mut replica.tracked_config_index, config_index) != config_index;
         let has_timer = !replica.quiesced && replica.due_ns < u64::MAX;
@@ -204,7 +204,7 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         // `with_replica` marked the group dirty again. Keep it so only if work remains.
         let unsaved = replica.hard_state_dirty || replica.logged < replica.log.last_index();
-        let more = unsaved && self.log.fault().is_none() || replica.has_unapplied();
+        let more = unsaved && self.wal.fault().is_none() || replica.has_unapplied();
         if unsaved {
             self.pending_writes.groups.insert(group);
         }
@@ -228,7 +228,7 @@ impl<F: WalFiles> MultiRaft<F> {
             if slot.entry_type == EntryType::Normal {
                 let (term, position) = (slot.term, slot.position);
                 let cached = slot.data.clone();
-                let Some(data) = cached.or_else(|| self.log.read(position, slot.bytes).map(Arc::new)) else {
+                let Some(data) = cached.or_else(|| self.wal.read(position, slot.bytes).map(Arc::new)) else {
                     self.notices.push(Notice::Corrupt {
                         segment: position.segment,
                         from: position.offset.into(),
@@ -257,15 +257,15 @@ impl<F: WalFiles> MultiRaft<F> {
 
 impl PendingWrites {
     /// Rewrites entries at the end of the WAL.
-    pub(super) fn relocate_entries<F: WalFiles>(&mut self, replica: &mut Replica, indexes: &[u64], log: &mut Wal<F>) {
+    pub(super) fn relocate_entries<F: WalFiles>(&mut self, replica: &mut Replica, indexes: &[u64], wal: &mut Wal<F>) {
         for &index in indexes {
             let Some(slot) = replica.log.slot(index) else { continue };
-            let data = slot.data.clone().or_else(|| log.read(slot.position, slot.bytes).map(Arc::new));
+            let data = slot.data.clone().or_else(|| wal.read(slot.position, slot.bytes).map(Arc::new));
             let Some(data) = data else { continue };
             replica.serial = replica.serial.wrapping_add(1);
             let (group, term) = (replica.group, slot.term);
             let (serial, kind) = (replica.serial, entry_record_kind(slot.entry_type, true));
-            let offset = log.append(&Record { group, serial, kind, index, term, body: &data });
+            let offset = wal.append(&Record { group, serial, kind, index, term, body: &data });
             self.unstable.push(UnstableEntry { group, index, term, offset });
             self.groups.insert(group);
         }

@@ -211,7 +211,7 @@ impl Replica {
         match message {
             _ if self.recovery.diverged => return,
             Message::Survey { round } => return self.handle_survey(from, term, round, ctx),
-            Message::SurveyResponse(status) => return self.handle_survey_response(from, term, status),
+            Message::SurveyResponse(response) => return self.handle_survey_response(from, term, response),
             Message::Join => return self.handle_join(from, ctx),
             Message::Invite if self.started => return self.send(from, Message::Join, ctx),
             Message::ForwardedJoin { peer } => return self.handle_join(peer, ctx),
@@ -346,24 +346,20 @@ impl Replica {
         if append.matched > self.log.last_index() {
             return self.fence(ctx);
         }
-        if self
-            .incoming_snapshot
-            .as_ref()
-            .is_some_and(|incoming_snapshot| incoming_snapshot.leader != from && !incoming_snapshot.busy)
-        {
+        if self.incoming_snapshot.as_ref().is_some_and(|incoming| incoming.leader != from && !incoming.busy) {
             self.incoming_snapshot = None;
         }
         self.set_catch_up_target(append.commit, ctx.now_ns);
         self.min_matched = self.min_matched.max(append.min_matched);
         let compacted = self.log.compacted();
-        let (mut prev, mut log) = (append.prev, append.entries.into_iter());
+        let (mut prev, mut entries) = (append.prev, append.entries.into_iter());
         if ctx.wal_failed || self.should_conserve_space(ctx) {
-            log = Vec::new().into_iter();
+            entries = Vec::new().into_iter();
         }
         if prev < compacted {
             // Compacted entries are committed, so they match the leader's.
             let known = usize::try_from(compacted - prev).unwrap_or(usize::MAX);
-            log.by_ref().take(known).for_each(drop);
+            entries.by_ref().take(known).for_each(drop);
             prev = compacted;
         } else if self.log.term(prev) != Some(append.prev_term) {
             let hint = self.log.find_conflict_by_term(prev.saturating_sub(1), append.prev_term);
@@ -372,7 +368,7 @@ impl Replica {
             return self.send(from, rejection, ctx);
         }
         let mut matched = prev;
-        for entry in log {
+        for entry in entries {
             let local_term = self.log.term(matched + 1);
             if local_term != Some(entry.term) {
                 if local_term.is_some() && !self.truncate(matched + 1) {
@@ -384,7 +380,7 @@ impl Replica {
         }
         self.commit = self.commit.max(append.commit.min(matched));
         // A matching append means that the leader has abandoned the snapshot.
-        self.incoming_snapshot = self.incoming_snapshot.take().filter(|incoming_snapshot| incoming_snapshot.busy);
+        self.incoming_snapshot = self.incoming_snapshot.take().filter(|incoming| incoming.busy);
         self.send(from, Message::AppendAccepted { matched, round: append.round }, ctx);
     }
 

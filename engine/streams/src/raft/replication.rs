@@ -41,7 +41,7 @@ impl<F: WalFiles> MultiRaft<F> {
     pub(super) fn replicate(&mut self, now_ns: u64) {
         for &group in &self.dirty {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
-            let Replica { me, term, commit, min_matched, log: entries, state, .. } = &mut **replica;
+            let Replica { me, term, commit, min_matched, log, state, .. } = &mut **replica;
             let RaftState::Leader(leader_state) = state else { continue };
             let heartbeat_ns = self.settings.heartbeat_ns;
             let sender = Sender {
@@ -56,8 +56,8 @@ impl<F: WalFiles> MultiRaft<F> {
             let LeaderState { followers, round, send_heartbeat, .. } = &mut **leader_state;
             let send_heartbeat = std::mem::take(send_heartbeat);
             for progress in followers {
-                let result = send(&sender, progress, entries, *round, send_heartbeat, (&mut self.log, &mut self.nodes));
-                let needs_snapshot = result.is_err() || progress.next <= entries.compacted();
+                let result = send(&sender, progress, log, *round, send_heartbeat, (&mut self.wal, &mut self.nodes));
+                let needs_snapshot = result.is_err() || progress.next <= log.compacted();
                 if needs_snapshot
                     && self.nodes.is_alive(progress.peer.node, now_ns)
                     && !matches!(progress.state, ProgressState::Snapshot(_))
@@ -74,10 +74,10 @@ impl<F: WalFiles> MultiRaft<F> {
 fn send<F: WalFiles>(
     sender: &Sender,
     progress: &mut Progress,
-    entries: &RaftLog,
+    log: &RaftLog,
     round: u64,
     mut send_heartbeat: bool,
-    (log, nodes): (&mut Wal<F>, &mut Nodes),
+    (wal, nodes): (&mut Wal<F>, &mut Nodes),
 ) -> Result<(), Notice> {
     if let ProgressState::Snapshot(snapshot) = &mut progress.state {
         let due_ns = snapshot.sent_ns + CHUNK_RETRY_HEARTBEATS * sender.heartbeat_ns;
@@ -97,12 +97,12 @@ fn send<F: WalFiles>(
     }
     let is_alive = nodes.is_alive(progress.peer.node, sender.now_ns);
     // If the next entry is compacted, heartbeats refer to the compacted index instead.
-    let is_behind = progress.next <= entries.compacted();
-    while send_heartbeat || !is_behind && is_alive && progress.can_send() && progress.next <= entries.last_index() {
-        let prev = if is_behind { entries.compacted() } else { progress.next - 1 };
+    let is_behind = progress.next <= log.compacted();
+    while send_heartbeat || !is_behind && is_alive && progress.can_send() && progress.next <= log.last_index() {
+        let prev = if is_behind { log.compacted() } else { progress.next - 1 };
         let mut append = Append {
             prev,
-            prev_term: entries.term(prev).unwrap_or(0),
+            prev_term: log.term(prev).unwrap_or(0),
             commit: sender.commit,
             matched: progress.matched,
             min_matched: sender.min_matched,
@@ -111,12 +111,10 @@ fn send<F: WalFiles>(
         };
         let mut bytes = 0;
         if is_alive && !is_behind && progress.can_send() {
-            while let Some(slot) =
-                entries.slot(prev + 1 + append.entries.len() as u64).filter(|_| bytes < MESSAGE_BYTES)
-            {
+            while let Some(slot) = log.slot(prev + 1 + append.entries.len() as u64).filter(|_| bytes < MESSAGE_BYTES) {
                 let data = match &slot.data {
                     Some(data) => data.clone(),
-                    None => Arc::new(log.read(slot.position, slot.bytes).ok_or(Notice::Corrupt {
+                    None => Arc::new(wal.read(slot.position, slot.bytes).ok_or(Notice::Corrupt {
                         segment: slot.position.segment,
                         from: slot.position.offset.into(),
                         to: u64::from(slot.position.offset) + u64::from(slot.bytes),

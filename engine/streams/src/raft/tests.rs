@@ -56,25 +56,25 @@ impl Cluster {
 #[test]
 fn single_replica_commits_immediately() {
     let files = MemoryFiles::default();
-    let (mut groups, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
-    groups.create(7, &[groups.peer_id()], 1);
+    let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
+    raft.create(7, &[raft.peer_id()], 1);
     let mut ready = Ready::default();
-    groups.ready(1, &mut ready);
+    raft.ready(1, &mut ready);
     assert_eq!(ready.roles, [(7, Role::Leader)]);
     let syncs = files.syncs();
     for at in 0..10 {
-        let index = groups.propose(7, vec![at], 2).unwrap();
+        let index = raft.propose(7, vec![at], 2).unwrap();
         ready = Ready::default();
-        groups.ready(2, &mut ready);
+        raft.ready(2, &mut ready);
         assert_eq!(ready.committed.iter().map(|entry| (entry.index, entry.data[0])).collect::<Vec<_>>(), [(index, at)]);
     }
     assert_eq!(files.syncs(), syncs + 10);
-    drop(groups);
-    let (mut groups, found) = MultiRaft::open(files, RaftConfig::new(1, 2), 3).unwrap();
+    drop(raft);
+    let (mut raft, found) = MultiRaft::open(files, RaftConfig::new(1, 2), 3).unwrap();
     assert_eq!((found[0].group, found[0].last), (7, 11));
-    groups.start(7, 5, 3);
+    raft.start(7, 5, 3);
     ready = Ready::default();
-    groups.ready(3, &mut ready);
+    raft.ready(3, &mut ready);
     assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), (6..=11).collect::<Vec<_>>());
     assert_eq!(ready.roles, [(7, Role::Leader)]);
 }
@@ -82,18 +82,18 @@ fn single_replica_commits_immediately() {
 #[test]
 fn full_disk_rejects_proposals_until_space_is_freed() {
     let files = MemoryFiles::default();
-    let (mut groups, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
-    groups.create(7, &[groups.peer_id()], 1);
+    let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
+    raft.create(7, &[raft.peer_id()], 1);
     let mut ready = Ready::default();
-    groups.ready(1, &mut ready);
+    raft.ready(1, &mut ready);
     files.set_full(true);
-    let index = groups.propose(7, vec![1], 2).unwrap();
-    groups.ready(2, &mut ready);
+    let index = raft.propose(7, vec![1], 2).unwrap();
+    raft.ready(2, &mut ready);
     assert_eq!(ready.notices, [Notice::WriteFailed(FileError::Full)]);
-    assert_eq!(groups.propose(7, vec![2], 3), Err(RaftError::Wal(FileError::Full)));
+    assert_eq!(raft.propose(7, vec![2], 3), Err(RaftError::Wal(FileError::Full)));
     files.set_full(false);
-    let retry_ns = groups.next_due_ns().unwrap().max(1000 * MS);
-    groups.ready(retry_ns, &mut ready);
+    let retry_ns = raft.next_due_ns().unwrap().max(1000 * MS);
+    raft.ready(retry_ns, &mut ready);
     assert_eq!(ready.notices.last(), Some(&Notice::Resumed));
     assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), [index]);
 }
@@ -188,22 +188,22 @@ fn group_without_checkpoint_does_not_pin_wal() {
     let files = MemoryFiles::default();
     let mut settings = RaftConfig::new(1, 1);
     (settings.segment_bytes, settings.segments_kept) = (32 << 10, 2);
-    let (mut groups, _) = MultiRaft::open(files.clone(), settings.clone(), 1).unwrap();
+    let (mut raft, _) = MultiRaft::open(files.clone(), settings.clone(), 1).unwrap();
     let mut ready = Ready::default();
-    (1..=2).for_each(|group| groups.create(group, &[groups.peer_id()], 1));
-    groups.ready(1, &mut ready);
-    let kept = groups.propose(1, b"kept".to_vec(), 1).unwrap();
+    (1..=2).for_each(|group| raft.create(group, &[raft.peer_id()], 1));
+    raft.ready(1, &mut ready);
+    let kept = raft.propose(1, b"kept".to_vec(), 1).unwrap();
     for at in 0..1000 {
-        let index = groups.propose(2, vec![0; 1000], 1 + at).unwrap();
-        groups.ready(1 + at, &mut ready);
-        groups.set_checkpoint(2, index, 1 + at);
+        let index = raft.propose(2, vec![0; 1000], 1 + at).unwrap();
+        raft.ready(1 + at, &mut ready);
+        raft.set_checkpoint(2, index, 1 + at);
     }
     assert!(ready.needs_checkpoint.contains(&1), "expected a checkpoint request");
     assert!(files.files.lock().unwrap().len() <= 7, "{:?}", files.files.lock().unwrap().keys());
-    let (mut groups, _) = MultiRaft::open(files, settings, 2000).unwrap();
-    groups.start(1, 0, 2000);
+    let (mut raft, _) = MultiRaft::open(files, settings, 2000).unwrap();
+    raft.start(1, 0, 2000);
     ready = Ready::default();
-    groups.ready(2000, &mut ready);
+    raft.ready(2000, &mut ready);
     let found: Vec<_> = ready.committed.iter().map(|entry| (entry.index, entry.data.as_slice())).collect();
     assert_eq!((found, ready.notices), (vec![(kept, &b"kept"[..])], vec![]));
 }
@@ -223,15 +223,15 @@ fn flip_bit(files: &MemoryFiles, number: usize) -> bool {
 
 /// Restarts node 3 as the server would: it joins the meta group only if the WAL has lost it.
 fn restart_node(cluster: &mut Cluster, files: MemoryFiles) {
-    let (mut groups, found) = MultiRaft::open(files, RaftConfig::new(3, cluster.now_ns), cluster.now_ns).unwrap();
+    let (mut raft, found) = MultiRaft::open(files, RaftConfig::new(3, cluster.now_ns), cluster.now_ns).unwrap();
     for group in 0..2 {
         let is_known = found.iter().any(|found| found.group == group && !found.members.is_empty());
         if group > 0 || !is_known {
-            groups.join(group, &[1, 2, 3], cluster.now_ns);
+            raft.join(group, &[1, 2, 3], cluster.now_ns);
         }
-        groups.start(group, 0, cluster.now_ns);
+        raft.start(group, 0, cluster.now_ns);
     }
-    (cluster.nodes[2], cluster.outputs[2]) = (groups, Ready::default());
+    (cluster.nodes[2], cluster.outputs[2]) = (raft, Ready::default());
 }
 
 #[test]
@@ -280,24 +280,24 @@ fn single_replica_loses_at_most_the_corrupt_entry() {
     for at in (0..).step_by(3) {
         let files = MemoryFiles::default();
         for start in 0..2 {
-            let (mut groups, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1 + start), 1).unwrap();
-            groups.create(7, &[groups.peer_id()], 1);
-            groups.start(7, 0, 1);
+            let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1 + start), 1).unwrap();
+            raft.create(7, &[raft.peer_id()], 1);
+            raft.start(7, 0, 1);
             for _ in 0..3 {
-                groups.ready(1, &mut Ready::default());
-                groups.propose(7, b"kept".to_vec(), 1).unwrap();
+                raft.ready(1, &mut Ready::default());
+                raft.propose(7, b"kept".to_vec(), 1).unwrap();
             }
-            groups.ready(1, &mut Ready::default());
-            groups.close(1);
+            raft.ready(1, &mut Ready::default());
+            raft.close(1);
         }
         if !flip_bit(&files, at) {
             return;
         }
-        let (mut groups, _) = MultiRaft::open(files, RaftConfig::new(1, 5), 2).unwrap();
-        groups.create(7, &[groups.peer_id()], 2);
-        groups.start(7, 0, 2);
+        let (mut raft, _) = MultiRaft::open(files, RaftConfig::new(1, 5), 2).unwrap();
+        raft.create(7, &[raft.peer_id()], 2);
+        raft.start(7, 0, 2);
         let mut ready = Ready::default();
-        groups.ready(2, &mut ready);
+        raft.ready(2, &mut ready);
         let kept = ready.committed.iter().filter(|entry| *entry.data == b"kept").count();
         let is_reported = ready.notices.iter().any(|notice| matches!(notice, Notice::Corrupt { .. }));
         assert!(kept == 6 || kept == 5 && is_reported, "byte {at}: {kept} kept, {:?}", ready.notices);

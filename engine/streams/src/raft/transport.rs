@@ -63,13 +63,13 @@ impl Nodes {
 
     /// Returns whether `node` is this node or sent a packet within the timeout.
     pub fn is_alive(&self, node: u32, now_ns: u64) -> bool {
-        let last_contact_ns = self.peers.get(&node).and_then(|peers| peers.last_contact_ns);
+        let last_contact_ns = self.peers.get(&node).and_then(|peer| peer.last_contact_ns);
         node == self.me || last_contact_ns.is_some_and(|last_contact_ns| now_ns < last_contact_ns + self.timeout_ns)
     }
 
     /// Returns when the node's last packet arrived, or 0 if none has.
     pub fn last_contact_ns(&self, node: u32) -> u64 {
-        self.peers.get(&node).and_then(|peers| peers.last_contact_ns).unwrap_or(0)
+        self.peers.get(&node).and_then(|peer| peer.last_contact_ns).unwrap_or(0)
     }
 
     pub fn is_full(&self, node: u32) -> bool {
@@ -92,7 +92,7 @@ impl Nodes {
 
     /// Sets the nodes that share a group with this one.
     pub fn set_peers(&mut self, nodes: impl Iterator<Item = u32>) {
-        self.peers.values_mut().for_each(|peers| peers.shares_group = false);
+        self.peers.values_mut().for_each(|peer| peer.shares_group = false);
         for node in nodes.filter(|node| *node != self.me) {
             self.peers.entry(node).or_default().shares_group = true;
         }
@@ -109,19 +109,19 @@ impl Nodes {
     }
 
     fn packet(&mut self, node: u32, now_ns: u64) -> &mut Vec<u8> {
-        let peers = self.peers.entry(node).or_default();
-        peers.last_sent_ns = now_ns;
-        if peers.packets.last().is_none_or(|packet| packet.len() > PACKET_BYTES) {
+        let peer = self.peers.entry(node).or_default();
+        peer.last_sent_ns = now_ns;
+        if peer.packets.last().is_none_or(|packet| packet.len() > PACKET_BYTES) {
             let mut packet = vec![0; 4];
             let mut to = Writer(&mut packet);
             to.u32(self.me);
             to.u32(self.incarnation);
             to.u64(self.meta_id);
             to.u8(self.full.contains(&self.me).into());
-            peers.packets.push(packet);
+            peer.packets.push(packet);
         }
-        let last = peers.packets.len() - 1;
-        &mut peers.packets[last]
+        let last = peer.packets.len() - 1;
+        &mut peer.packets[last]
     }
 
     /// Queues an empty packet for each peer that was sent nothing for `heartbeat_ns`. Returns when the next one is due.
@@ -131,12 +131,12 @@ impl Nodes {
             if self
                 .peers
                 .get(node)
-                .is_some_and(|peers| now_ns >= peers.last_sent_ns + heartbeat_ns || peers.last_sent_ns == 0)
+                .is_some_and(|peer| now_ns >= peer.last_sent_ns + heartbeat_ns || peer.last_sent_ns == 0)
             {
                 self.packet(*node, now_ns.max(1));
             }
         }
-        due.iter().filter_map(|node| self.peers.get(node)).map(|peers| peers.last_sent_ns + heartbeat_ns).min()
+        due.iter().filter_map(|node| self.peers.get(node)).map(|peer| peer.last_sent_ns + heartbeat_ns).min()
     }
 
     pub fn has_packets(&self) -> bool {
@@ -145,8 +145,8 @@ impl Nodes {
 
     /// Checksums the queued packets and moves them to `to`.
     pub fn take_packets(&mut self, to: &mut Vec<(u32, Vec<u8>)>) {
-        for (node, peers) in &mut self.peers {
-            for mut packet in peers.packets.drain(..) {
+        for (node, peer) in &mut self.peers {
+            for mut packet in peer.packets.drain(..) {
                 let checksum = crc32c::crc32c(&packet[4..]);
                 packet[..4].copy_from_slice(&checksum.to_le_bytes());
                 to.push((*node, packet));
@@ -169,13 +169,13 @@ impl Nodes {
         }
         self.set_full(node, is_full);
         let alive = self.is_alive(node, now_ns);
-        let peers = self.peers.entry(node).or_default();
-        let change = match peers.last_contact_ns {
-            Some(_) if peers.incarnation != incarnation => LivenessChange::Restarted,
+        let peer = self.peers.entry(node).or_default();
+        let change = match peer.last_contact_ns {
+            Some(_) if peer.incarnation != incarnation => LivenessChange::Restarted,
             Some(_) if alive => LivenessChange::Unchanged,
             _ => LivenessChange::Reconnected,
         };
-        (peers.last_contact_ns, peers.incarnation) = (Some(now_ns), incarnation);
+        (peer.last_contact_ns, peer.incarnation) = (Some(now_ns), incarnation);
         Some((node, change, reader))
     }
 }

@@ -77,8 +77,8 @@ impl<B: BlockStorage> Contents<B> {
         now_ns: i64,
         ctx: &'a mut StreamContext<'_>,
     ) -> (&'a mut Consumers, ConsumerContext<'a, B>) {
-        let Self { store, consumers, recent_deliveries: sent, .. } = self;
-        (consumers, ConsumerContext { store, out: ctx.out, setup: ctx.setup, sent, rng: ctx.rng, now_ns })
+        let Self { store, consumers, recent_deliveries, .. } = self;
+        (consumers, ConsumerContext { store, out: ctx.out, setup: ctx.setup, recent_deliveries, rng: ctx.rng, now_ns })
     }
 
     pub(crate) fn restore_consumers(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {

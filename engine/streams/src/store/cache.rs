@@ -77,9 +77,9 @@ impl ReadCache {
         let page = self.list.get_mut(at).ok_or(StorageError::Missing)?;
         page.bytes.resize(size, 0);
         (page.block, page.start) = (block, offset);
-        if let Err(fault) = compression::read(blocks, (block, compressed), offset, &mut page.bytes) {
+        if let Err(error) = compression::read(blocks, (block, compressed), offset, &mut page.bytes) {
             page.bytes.clear();
-            return Err(fault);
+            return Err(error);
         }
         Ok(at)
     }

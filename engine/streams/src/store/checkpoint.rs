@@ -74,8 +74,8 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn write_checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
         self.flush();
         self.compact();
-        if let Some(fault) = &self.write_error {
-            return Err(fault.clone());
+        if let Some(error) = &self.write_error {
+            return Err(error.clone());
         }
         let sealed = if self.has_active_block { self.segments.len() - 1 } else { self.segments.len() };
         for segment in self.segments.iter_mut().take(sealed).filter(|s| !s.indexed && s.sparse.is_none()) {
@@ -274,8 +274,8 @@ impl<B: BlockStorage> Store<B> {
 
     /// Returns `None` for a failed read. An error that does not indicate corruption is saved and makes `open` fail.
     fn check_read(&mut self, read: Result<(), StorageError>) -> Option<()> {
-        if let Err(fault @ StorageError::Unavailable(_)) = &read {
-            self.unavailable = Some(fault.clone());
+        if let Err(error @ StorageError::Unavailable(_)) = &read {
+            self.unavailable = Some(error.clone());
         }
         read.ok()
     }
@@ -414,7 +414,7 @@ fn read_state_file<B: BlockStorage>(
 ) -> Result<Option<(u64, Vec<u8>)>, StorageError> {
     let mut bytes = vec![0; length as usize];
     match blocks.read(name, 0, &mut bytes) {
-        Err(fault @ StorageError::Unavailable(_)) => return Err(fault),
+        Err(error @ StorageError::Unavailable(_)) => return Err(error),
         Err(_) => return Ok(None),
         Ok(()) => {}
     }

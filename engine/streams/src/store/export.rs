@@ -62,7 +62,7 @@ impl<B: BlockStorage> Store<B> {
             let header_len = chunk.len();
             chunk.resize(header_len + size, 0);
             let buffer = chunk.get_mut(header_len..).unwrap_or(&mut []);
-            let missing = |fault| match fault {
+            let missing = |error| match error {
                 StorageError::Missing => StorageError::Failed(format!(
                     "{name} is missing or truncated: cannot read {size} bytes at offset {}",
                     export.offset

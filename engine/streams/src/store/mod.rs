@@ -281,9 +281,9 @@ impl<B: BlockStorage> Store<B> {
     fn flush(&mut self) {
         self.write_error = None;
         while let Some(mut tail) = self.unwritten_tails.pop() {
-            if let Err(fault) = tail.write(&mut self.blocks) {
+            if let Err(error) = tail.write(&mut self.blocks) {
                 self.unwritten_tails.push(tail);
-                self.write_error = Some(fault);
+                self.write_error = Some(error);
                 return;
             }
         }
@@ -360,8 +360,8 @@ impl<B: BlockStorage> Store<B> {
         let end = unwritten.map_or(u64::from(end), Tail::written_to);
         let compressed = self.compressed.contains(&block);
         let bytes = self.pages.get(&self.blocks, (block, end, compressed), u64::from(offset) - 4, length as usize + 4);
-        if let Err(fault @ StorageError::Unavailable(_)) = bytes {
-            self.unavailable = Some(fault);
+        if let Err(error @ StorageError::Unavailable(_)) = bytes {
+            self.unavailable = Some(error);
             return None;
         }
         let message = bytes.ok().and_then(|bytes| record::verify(bytes, block)).filter(|message| message.seq == seq);
@@ -468,12 +468,12 @@ impl<B: BlockStorage> Store<B> {
         let start = u64::from(offset) + content.start as u64;
         if self.compressed.contains(&block) {
             let content = start as usize..start as usize + content.len();
-            if let Err(fault) = self.erase_compressed((block, end), content) {
-                self.write_error = Some(fault);
+            if let Err(error) = self.erase_compressed((block, end), content) {
+                self.write_error = Some(error);
             }
         } else if !self.tail_holds_unwritten(block, start) {
-            if let Err(fault) = self.blocks.erase(FileName::Block(block), start, content.len()) {
-                self.write_error = Some(fault);
+            if let Err(error) = self.blocks.erase(FileName::Block(block), start, content.len()) {
+                self.write_error = Some(error);
             }
             if !self.dirty.contains(&block) {
                 self.dirty.push(block);

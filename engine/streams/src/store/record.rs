@@ -1,9 +1,12 @@
 //! The format of a message in a block.
 //!
-//! `[u32 length, top bit: has headers][u64 sequence][i64 time][u16 subject length][subject][u32 headers
-//! length][headers] [payload][u32 checksum][u32 chain]`, little endian. The length covers the whole record, and the
-//! headers length is omitted without headers. The overhead is 30 bytes, or 34 with headers, which matches the size that
-//! the API reports.
+//! ```text
+//! [u32 length, top bit: has headers][u64 sequence][i64 time][u16 subject length][subject]
+//! [u32 headers length][headers][payload][u32 checksum][u32 chain]
+//! ```
+//!
+//! Integers are little endian. The length covers the whole record, and the headers length is omitted without headers.
+//! The overhead is 30 bytes, or 34 with headers, which matches the size that the API reports.
 //!
 //! `checksum` covers the message and is seeded with the block number. `chain` covers the previous chain value and
 //! `checksum`. Bit flips break the first; stale or misplaced records break at least one.

@@ -54,7 +54,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..250)
 }
 
-fn layout(in_memory: bool) -> StoreOptions {
+fn options(in_memory: bool) -> StoreOptions {
     StoreOptions { in_memory, block_bytes: 700, seed: 1 }
 }
 
@@ -128,7 +128,7 @@ fn headers_of(stored: &ModelMessage) -> &'static [u8] {
 }
 
 fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks: B) {
-    let (mut store, opened) = Store::open(blocks, layout(in_memory)).unwrap();
+    let (mut store, opened) = Store::open(blocks, options(in_memory)).unwrap();
     assert!(opened.extra.is_none() && opened.warnings.is_empty());
     store.set_compression(compress);
     store.checkpoint(b"start").unwrap();
@@ -180,7 +180,7 @@ fn run<B: BlockStorage>(steps: &[Step], in_memory: bool, compress: bool, blocks:
             }
             Step::Crash if in_memory => {}
             Step::Crash => {
-                let (reopened, opened) = Store::open(store.into_blocks(), layout(in_memory)).unwrap();
+                let (reopened, opened) = Store::open(store.into_blocks(), options(in_memory)).unwrap();
                 assert!(opened.extra.is_some() && opened.warnings.is_empty(), "{:?}", opened.warnings);
                 store = reopened;
                 store.set_compression(compress);
@@ -209,7 +209,7 @@ proptest! {
 }
 
 fn store_with_messages(count: u64) -> Store<MemoryBlocks> {
-    let (mut store, _) = Store::open(MemoryBlocks::default(), layout(false)).unwrap();
+    let (mut store, _) = Store::open(MemoryBlocks::default(), options(false)).unwrap();
     store.checkpoint(b"0").unwrap();
     for n in 0..count {
         store.append(n as i64, format!("s.{}", n % 10).as_bytes(), b"", b"0123456789");
@@ -227,14 +227,14 @@ fn corrupt_checkpoint_falls_back_to_older() {
     store.checkpoint(b"2").unwrap();
     let mut blocks = store.into_blocks();
     blocks.write(FileName::State(0), 40, b"damage").unwrap();
-    let (mut store, opened) = Store::open(blocks, layout(false)).unwrap();
+    let (mut store, opened) = Store::open(blocks, options(false)).unwrap();
     assert_eq!(opened.extra.as_deref(), Some(&b"1"[..]));
     assert_eq!(opened.warnings, ["state.0 is corrupt"]);
     assert_eq!(store.totals().messages, 100);
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
     let mut blocks = store.into_blocks();
     blocks.write(FileName::State(1), 40, b"damage").unwrap();
-    assert!(Store::open(blocks, layout(false)).is_err());
+    assert!(Store::open(blocks, options(false)).is_err());
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn full_blocks_are_compressed_when_enabled() {
     assert!(size(&store) < before);
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
     store.erase(7);
-    let (mut store, opened) = Store::open(store.into_blocks(), layout(false)).unwrap();
+    let (mut store, opened) = Store::open(store.into_blocks(), options(false)).unwrap();
     assert_eq!((opened.warnings.len(), store.message(7).is_none(), store.message(8).is_some()), (0, true, true));
 }
 
@@ -259,7 +259,7 @@ fn corrupt_messages_are_not_served() {
     let mut blocks = store.into_blocks();
     blocks.write(FileName::Index(1), 8, b"damage").unwrap();
     blocks.write(FileName::Block(2), 30, b"damage").unwrap();
-    let (mut store, opened) = Store::open(Disk(blocks), layout(false)).unwrap();
+    let (mut store, opened) = Store::open(Disk(blocks), options(false)).unwrap();
     assert_eq!(opened.warnings, ["1.idx is corrupt; rebuilt from its block"]);
     let lost: Vec<u64> = (1..=100).filter(|&seq| store.message(seq).is_none()).collect();
     assert_eq!((lost.len(), store.lost()), (1, &lost[..]));
@@ -274,7 +274,7 @@ fn unrecoverable_messages_are_reported_lost() {
     let mut blocks = store.into_blocks();
     blocks.write(FileName::Index(0), 8, b"damage").unwrap();
     blocks.write(FileName::Block(0), 30, b"damage").unwrap();
-    let (mut store, opened) = Store::open(Disk(blocks), layout(false)).unwrap();
+    let (mut store, opened) = Store::open(Disk(blocks), options(false)).unwrap();
     assert_eq!(opened.warnings, ["0.idx is corrupt; rebuilt from its block", "found 98 messages, expected 99"]);
     assert_eq!(store.lost(), [1]);
     assert_eq!((4..=100).filter(|&seq| store.message(seq).is_none()).count(), 0);
@@ -286,7 +286,7 @@ fn index_left_by_crash_is_rewritten_and_kept() {
     store.checkpoint(b"1").unwrap();
     let mut blocks = store.into_blocks();
     blocks.replace(FileName::Index(0), b"the power went before the next state was written").unwrap();
-    let (mut store, _) = Store::open(blocks, layout(false)).unwrap();
+    let (mut store, _) = Store::open(blocks, options(false)).unwrap();
     (0..4).for_each(|_| store.checkpoint(b"2").unwrap());
     let files = store.blocks.list().unwrap();
     assert!(files.iter().any(|(name, _)| *name == FileName::Index(0)), "{files:?}");
@@ -294,8 +294,8 @@ fn index_left_by_crash_is_rewritten_and_kept() {
 
 #[test]
 fn active_block_is_readable_from_disk() {
-    let layout = StoreOptions { block_bytes: 64 << 20, ..layout(false) };
-    let (mut store, _) = Store::open(Disk(MemoryBlocks::default()), layout).unwrap();
+    let options = StoreOptions { block_bytes: 64 << 20, ..options(false) };
+    let (mut store, _) = Store::open(Disk(MemoryBlocks::default()), options).unwrap();
     let payload = [7; 1000];
     for seq in 1..=3000_u64 {
         store.append(1, b"a.x", b"", &payload);
@@ -324,7 +324,7 @@ fn obsolete_file_is_deleted_after_two_checkpoints() {
 #[test]
 fn export_is_a_point_in_time_snapshot() {
     for in_memory in [false, true] {
-        let (mut store, _) = Store::open(MemoryBlocks::default(), layout(in_memory)).unwrap();
+        let (mut store, _) = Store::open(MemoryBlocks::default(), options(in_memory)).unwrap();
         for n in 0..100 {
             store.append(n, b"a.x", b"", b"0123456789");
         }
@@ -338,7 +338,7 @@ fn export_is_a_point_in_time_snapshot() {
             store.checkpoint(b"later").unwrap();
         }
         store.end_export(export);
-        let (mut other, opened) = Store::open(blocks, layout(false)).unwrap();
+        let (mut other, opened) = Store::open(blocks, options(false)).unwrap();
         assert_eq!((opened.extra.as_deref(), opened.warnings.len()), (Some(&b"mine"[..]), 0));
         assert!((1..=100).all(|seq| other.message(seq).is_some_and(|message| message.payload == b"0123456789")));
         assert_eq!(other.totals().last_seq, 100);
@@ -349,7 +349,7 @@ fn export_is_a_point_in_time_snapshot() {
 fn writes_resume_after_space_is_freed() {
     let disk = FaultyDisk::default();
     let has_space = Rc::clone(&disk.writable);
-    let (mut store, _) = Store::open(disk, layout(false)).unwrap();
+    let (mut store, _) = Store::open(disk, options(false)).unwrap();
     has_space.set(false);
     for n in 0..100 {
         store.append(n, b"a.x", b"", b"0123456789");
@@ -369,7 +369,7 @@ fn writes_resume_after_space_is_freed() {
 fn failed_fsync_is_repaired_by_next_checkpoint() {
     let disk = FaultyDisk::default();
     let syncs = Rc::clone(&disk.syncs);
-    let (mut store, _) = Store::open(disk, layout(false)).unwrap();
+    let (mut store, _) = Store::open(disk, options(false)).unwrap();
     for n in 0..100 {
         store.append(n, b"a.x", b"", b"0123456789");
     }
@@ -377,7 +377,7 @@ fn failed_fsync_is_repaired_by_next_checkpoint() {
     assert!(store.checkpoint(b"").is_err());
     syncs.set(true);
     store.checkpoint(b"").unwrap();
-    let (mut store, _) = Store::open(store.into_blocks().on_disk, layout(false)).unwrap();
+    let (mut store, _) = Store::open(store.into_blocks().on_disk, options(false)).unwrap();
     assert!((1..=100).all(|seq| store.message(seq).is_some()));
 }
 

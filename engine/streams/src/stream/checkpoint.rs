@@ -38,7 +38,7 @@ impl fmt::Display for OpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Corrupt(reason) => f.write_str(reason),
-            Self::Storage(fault) => fault.fmt(f),
+            Self::Storage(error) => error.fmt(f),
         }
     }
 }
@@ -46,8 +46,8 @@ impl fmt::Display for OpenError {
 impl std::error::Error for OpenError {}
 
 impl From<StorageError> for OpenError {
-    fn from(fault: StorageError) -> Self {
-        Self::Storage(fault)
+    fn from(error: StorageError) -> Self {
+        Self::Storage(error)
     }
 }
 
@@ -67,7 +67,7 @@ impl<B: BlockStorage> Stream<B> {
     /// of `config`.
     pub fn open(setup: StreamSetup, config: StreamConfig, blocks: B) -> Result<(Self, OpenReport), OpenError> {
         let seed = setup.seed;
-        let (store, opened) = Store::open(blocks, store_options(&config, &setup)).map_err(|fault| match fault {
+        let (store, opened) = Store::open(blocks, store_options(&config, &setup)).map_err(|error| match error {
             StorageError::Failed(reason) => OpenError::Corrupt(reason),
             other => OpenError::Storage(other),
         })?;

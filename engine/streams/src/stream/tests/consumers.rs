@@ -159,9 +159,9 @@ fn handles_every_ack_kind() {
     harness.ack(&sent[3], "+TERM because");
     let redelivered = harness.fetch("1");
     assert_eq!((redelivered[0].3.as_str(), &redelivered[0].1[..15]), ("2", "$JS.ACK.S.c.2.2"));
-    let notes = harness.events();
-    assert_eq!((&notes[0]["what"], &notes[2]["what"]), (&json!("nak"), &json!("terminated")));
-    assert_eq!(notes[2]["reason"], json!("because"));
+    let events = harness.events();
+    assert_eq!((&events[0]["what"], &events[2]["what"]), (&json!("nak"), &json!("terminated")));
+    assert_eq!(events[2]["reason"], json!("because"));
     harness.ack(&redelivered[0], "");
     harness.advance(SECOND);
     assert_eq!(payloads(&harness.fetch("1")), "3");
@@ -207,8 +207,8 @@ fn redelivers_until_max_deliver() {
     assert_eq!((last[0].3.as_str(), &last[0].1[..15]), ("1", "$JS.ACK.S.c.3.1"));
     harness.advance(2 * SECOND);
     assert!(harness.sent().is_empty());
-    let notes = harness.events();
-    assert_eq!((notes.len(), &notes[0]["what"], &notes[0]["deliveries"]), (1, &json!("max_deliver"), &json!(3)));
+    let events = harness.events();
+    assert_eq!((events.len(), &events[0]["what"], &events[0]["deliveries"]), (1, &json!("max_deliver"), &json!(3)));
     assert_eq!(harness.counts(), [0, 0, 1, 0]);
     harness.ack(&last[0], "");
     harness.run();
