@@ -1,13 +1,13 @@
 //! Converts the file store inside a backup of nats-server 2.10 to 2.14 to archive entries.
 //!
-//! Blocks still hold deleted messages, and `index.db`, which lists them, comes last. So the caller passes over the blocks
-//! twice: [`FileStoreReader::scan`], then [`FileStoreReader::convert`]. Record checksums are not verified; the S2 stream
-//! around the archive has its own.
+//! Blocks still hold deleted messages, and `index.db`, which lists them, comes last. So the caller passes over the
+//! blocks twice: [`FileStoreReader::scan`], then [`FileStoreReader::convert`]. Record checksums are not verified; the
+//! S2 stream around the archive has its own.
 
 use std::collections::BTreeMap;
 
 use super::{push_entry, read_varint};
-use crate::entry::Reader;
+use crate::encoding::binary::Reader;
 use crate::store::Message;
 
 const HAS_HEADERS: u32 = 1 << 31;

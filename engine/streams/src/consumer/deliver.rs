@@ -5,9 +5,9 @@ use super::config::{AckPolicy, PriorityPolicy, ReplayPolicy};
 use super::priority_groups::random_id;
 use super::recent::DeliveryRef;
 use super::{status, Consumer, ConsumerContext, DeliveryRun, RUN_MAX};
+use crate::api::Address;
+use crate::encoding::headers::{push_line, push_number, push_with};
 use crate::store::{BlockStorage, Store};
-use crate::stream::headers::{push_line, push_number, push_with};
-use crate::stream::Address;
 
 /// Bytes that a consumer may send before yielding to the others.
 const DELIVERY_BUDGET_BYTES: usize = 512 << 10;
@@ -266,7 +266,7 @@ impl Consumer {
         if self.position.policy != AckPolicy::None {
             self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns(attempts));
         }
-        let watch = ctx.sent.push(DeliveryRef { consumer: self.number, request, seq });
+        let watch = ctx.recent_deliveries.push(DeliveryRef { consumer: self.number, request, seq });
         let address =
             Address { account: ctx.setup.account, watch: u64::from(ctx.setup.group) << 32 | u64::from(watch) };
         let delivery = Delivery {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use super::codec::Writer;
 use super::log::{Entry, EntryType};
 use super::membership::ConfState;
 use super::message::Message;
 use super::progress::{LeaderState, ProgressState, ReadIndexRequest};
 use super::replica::{Context, RaftState, Replica};
 use super::types::{Membership, PeerId, RaftError};
+use crate::encoding::binary::Writer;
 
 /// The leader rejects proposals while more than this is buffered for replication.
 const MAX_UNCOMMITTED_BYTES: usize = 64 << 20;
@@ -264,7 +264,7 @@ impl Replica {
             if peer == me {
                 stable
             } else {
-                leader_state.map_progress_or(peer, 0, |o| o.matched)
+                leader_state.map_progress_or(peer, 0, |progress| progress.matched)
             }
         });
         if quorum_value > self.commit && self.log.term(quorum_value) == Some(self.term) {
