@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Instant;
 
-use natsfleet_drive::streams::encryption::Keys;
-use natsfleet_drive::streams::wal_files::WalDir;
+use natsfleet_drive::storage::encryption::Keys;
+use natsfleet_drive::storage::wal_files::WalDir;
 use natsfleet_streams::raft::{MultiRaft, RaftConfig, Ready};
 
 const SECONDS: f64 = 1.0;

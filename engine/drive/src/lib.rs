@@ -3,34 +3,35 @@
 //!
 //! A forwarding thread owns one core `Engine` and the sockets of its connections. The control plane sends commands and
 //! receives events through `Forwarder`. Each direction has its own wake-up descriptor.
+//!
+//! The stream worker is a second thread, which owns the WAL and the streams. Its handle is `streams::Streams`.
+//!
+//! In each row, a module imports only those to its right. Both rows use `exchange` and `sys`.
+//!
+//! ```text
+//! forwarding thread   forwarder > event_loop > net > transport > tls
+//! stream worker       streams > maintenance > replication > replicas > storage
+//! ```
 
-mod accept;
-mod backpressure;
-mod close;
+mod clock;
 mod event_loop;
-mod fairness;
-mod flush;
+mod exchange;
 mod forwarder;
-mod input_blocks;
-mod io_pool;
-mod layers;
-mod listener;
+mod maintenance;
 mod manual;
-mod poll;
-mod read_ahead;
-mod s2;
-mod socket;
-mod spin;
+mod net;
+mod replicas;
+mod replication;
+pub mod storage;
 pub mod streams;
-mod throttle;
-mod timeouts;
+mod sys;
 pub mod tls;
-mod websocket;
+mod transport;
 
 pub use event_loop::EventLoop;
 pub use forwarder::{Forwarder, StoppedError};
-pub use layers::Layers;
-pub use listener::ListenerConfig;
 pub use manual::{FeedStatus, ManualDriver, Output};
-pub use s2::S2Session;
-pub use websocket::WsSession;
+pub use net::listener::ListenerConfig;
+pub use transport::layers::Layers;
+pub use transport::s2::S2Session;
+pub use transport::websocket::WsSession;

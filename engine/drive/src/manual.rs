@@ -13,8 +13,8 @@ use natsfleet_core::conn::{AcceptInfo, Admission};
 use natsfleet_core::engine::{Engine, Settings};
 use natsfleet_core::errors::CloseReason;
 
-use crate::forwarder::FIRST_CID;
-use crate::timeouts::{stall_ns, CLOSE_FLUSH_NS};
+use crate::event_loop::shared::FIRST_CID;
+use crate::net::timeouts::{stall_ns, CLOSE_FLUSH_NS};
 
 /// A connection's unprocessed input and pause state.
 struct ConnState {
@@ -90,11 +90,11 @@ impl ManualDriver {
         self.now_ns
     }
 
-    /// Opens a connection and sends `info`. With `arrival`, it is treated as accepted by a listener.
-    pub fn open(&mut self, admission: Admission, arrival: Option<AcceptInfo>, info: &[u8]) {
+    /// Opens a connection and sends `info`. With `accept_info`, it is treated as accepted by a listener.
+    pub fn open(&mut self, admission: Admission, accept_info: Option<AcceptInfo>, info: &[u8]) {
         let cid = admission.cid;
-        let slot = match arrival {
-            Some(arrival) => self.engine.open_accepted(admission, arrival, info, self.now_ns),
+        let slot = match accept_info {
+            Some(accept_info) => self.engine.open_accepted(admission, accept_info, info, self.now_ns),
             None => {
                 let slot = self.engine.open(admission, self.now_ns);
                 if !info.is_empty() {

@@ -3,8 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use natsfleet_drive::streams::encryption::Keys;
-use natsfleet_drive::streams::offline;
+use natsfleet_drive::storage::encryption::Keys;
+use natsfleet_drive::storage::offline;
 use pyo3::prelude::*;
 
 /// Reads a store without changing it.

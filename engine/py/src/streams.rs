@@ -4,7 +4,7 @@ use std::os::fd::RawFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use natsfleet_drive::streams::encryption::Keys;
+use natsfleet_drive::storage::encryption::Keys;
 use natsfleet_drive::streams::{
     Event, NodeConfig, PeerId, Placement, Role, StorageLimits, StreamSetup, Streams as StreamsHandle,
 };

@@ -1,4 +1,4 @@
-"""Health and recovery operations and incidents (`engine/drive/src/streams/operations.rs`)."""
+"""Health and recovery operations and incidents (`engine/drive/src/streams/worker/commands.rs`)."""
 
 from __future__ import annotations
 

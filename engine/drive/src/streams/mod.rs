@@ -1,76 +1,32 @@
 //! The control plane's handle to the stream worker.
 
-mod block_files;
-mod checkpoints;
-mod commands;
-mod commit;
-mod directories;
-mod disk_space;
-pub mod encryption;
-mod events;
-mod exchange;
-mod file_cache;
-mod forwarding;
-mod latency;
-mod leader_transfer;
+mod config;
 mod lifecycle;
-mod meta;
-pub mod offline;
-mod operations;
-mod quotas;
-mod reserve;
-mod scrub;
-mod snapshot_transfer;
-mod stamp;
-#[cfg(test)]
-mod tests;
-pub mod wal_files;
 mod worker;
 
 use std::io;
 use std::os::fd::RawFd;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
 
-pub use events::Event;
-pub use lifecycle::Placement;
 pub use natsfleet_streams::backup;
 pub use natsfleet_streams::raft::{PeerId, Role};
 pub use natsfleet_streams::stream::{ApiError, StreamSetup};
-pub use quotas::StorageLimits;
 
+pub use self::config::NodeConfig;
+use self::worker::StreamWorker;
+use crate::clock::Clock;
+use crate::exchange::commands::Command;
+pub use crate::exchange::commands::{Placement, StorageLimits};
+pub use crate::exchange::events::Event;
+use crate::exchange::events::EventQueue;
+use crate::exchange::Exchange;
 use crate::forwarder::Forwarder;
-
-use encryption::Keys;
-use events::EventQueue;
-pub(crate) use exchange::Exchange;
-use worker::StreamWorker;
-
-/// Configuration of a stream worker.
-#[derive(Debug, Clone)]
-pub struct NodeConfig {
-    /// The store directory, which holds the WAL and the stream files.
-    pub directory: PathBuf,
-    /// How long acknowledged data may go without an fsync. Zero means fsync before every ack.
-    pub sync_interval: Duration,
-    /// Node ID. Must be non-zero and unique in the cluster.
-    pub number: u32,
-    /// The account that carries Raft packets.
-    pub system_account: u32,
-    /// Subject prefix of Raft packets. The receiver's node ID is appended.
-    pub raft_prefix: String,
-    /// Limits on the size and number of messages waiting to be stored. Further publishes are rejected.
-    pub pending_max: (Option<usize>, Option<usize>),
-    /// Keys for encryption at rest.
-    pub keys: Keys,
-}
 
 /// A handle to the streams of this process.
 pub struct Streams {
     exchange: Arc<Exchange>,
-    outbox: Arc<EventQueue>,
+    events: Arc<EventQueue>,
     peer_id: PeerId,
     has_meta_group: bool,
     groups: Vec<u32>,
@@ -80,9 +36,9 @@ pub struct Streams {
 impl Streams {
     /// Opens the WAL, starts the worker thread and attaches it to `forwarder`.
     pub fn start(forwarder: &Forwarder, node: &NodeConfig) -> io::Result<Self> {
-        let exchange = Arc::new(Exchange::new(node.pending_max.0, node.pending_max.1));
-        let outbox = Arc::new(EventQueue::new()?);
-        let mut worker = StreamWorker::open(Arc::clone(&exchange), forwarder.shared(), Arc::clone(&outbox), node)?;
+        let exchange = Arc::new(Exchange::new(forwarder.waker(), node.pending_max.0, node.pending_max.1));
+        let events = Arc::new(EventQueue::new()?);
+        let mut worker = StreamWorker::open(Arc::clone(&exchange), Clock::system(), Arc::clone(&events), node)?;
         let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
         let groups = worker.local_groups()?.into_iter().collect();
         let attached = Arc::clone(&exchange);
@@ -93,7 +49,7 @@ impl Streams {
                 std::process::abort();
             }
         })?;
-        Ok(Self { exchange, outbox, peer_id, has_meta_group, groups, thread: Some(thread) })
+        Ok(Self { exchange, events, peer_id, has_meta_group, groups, thread: Some(thread) })
     }
 
     /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
@@ -113,94 +69,94 @@ impl Streams {
 
     /// Returns a descriptor that is readable while events are pending.
     pub fn events_fd(&self) -> RawFd {
-        self.outbox.fd()
+        self.events.fd()
     }
 
     /// Takes up to `max` events.
     pub fn events(&self, max: usize) -> Vec<Event> {
-        self.outbox.take(max)
+        self.events.take(max)
     }
 
     /// Opens or creates a stream. The response lists its consumers, and a role event follows.
     pub fn open_stream(&self, setup: StreamSetup, config: String, placement: Placement, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.open_stream(setup, &config, &placement, request_id)));
+        self.exchange.submit(Command::OpenStream { setup, config, placement, request_id });
     }
 
     /// Removes a stream and all its local data.
     pub fn remove_stream(&self, group: u32, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.remove_stream(group, request_id)));
+        self.exchange.submit(Command::RemoveStream { group, request_id });
     }
 
     /// Submits a JSON command to a stream that this node leads.
     pub fn command(&self, group: u32, text: String, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.command(group, &text, request_id)));
+        self.exchange.submit(Command::Submit { group, text, request_id });
     }
 
     /// Submits a JSON query to a stream.
     pub fn query(&self, group: u32, query: String, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.query(group, &query, request_id)));
+        self.exchange.submit(Command::Query { group, query, request_id });
     }
 
     /// Requests about `bytes` of messages from a sequence range, in backup format.
     pub fn archive(&self, group: u32, range: (u64, u64), bytes: usize, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.archive(group, range, bytes, request_id)));
+        self.exchange.submit(Command::Archive { group, range, bytes, request_id });
     }
 
     /// Restores messages from a backup into a stream.
     pub fn restore(&self, group: u32, entries: Vec<u8>, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.restore(group, &entries, request_id)));
+        self.exchange.submit(Command::Restore { group, entries, request_id });
     }
 
     /// Sets an account's storage limits, or the server's if `account` is `None`.
     pub fn set_limits(&self, account: Option<u32>, limits: StorageLimits) {
-        self.exchange.submit(Box::new(move |worker| worker.set_limits(account, limits)));
+        self.exchange.submit(Command::SetLimits { account, limits });
     }
 
     /// Changes a group's members to `nodes`. `Event::MembershipChanged` reports completion. Change IDs start at 1 in
     /// each group.
     pub fn change_members(&self, group: u32, change_id: u64, nodes: Vec<u32>) {
-        self.exchange.submit(Box::new(move |worker| worker.change_members(group, change_id, nodes)));
+        self.exchange.submit(Command::ChangeMembers { group, change_id, nodes });
     }
 
     /// Transfers leadership to `node`, or to the most up-to-date follower if it is 0.
     pub fn transfer_leadership(&self, group: u32, node: u32) {
-        self.exchange.submit(Box::new(move |worker| worker.transfer_leadership(group, node)));
+        self.exchange.submit(Command::TransferLeadership { group, node });
     }
 
     /// Runs a health or recovery operation, given as JSON.
     pub fn operate(&self, text: String, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.operate(&text, request_id)));
+        self.exchange.submit(Command::Operate { text, request_id });
     }
 
     /// Requests the local Raft status of a group.
     pub fn group_status(&self, group: u32, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.group_status(group, request_id)));
+        self.exchange.submit(Command::GroupStatus { group, request_id });
     }
 
     /// Confirms with a quorum that this node still leads the group (ReadIndex).
     pub fn confirm_leadership(&self, group: u32, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.confirm_leadership(group, request_id)));
+        self.exchange.submit(Command::ConfirmLeadership { group, request_id });
     }
 
     /// Bootstraps the meta group with this node as its only voter.
     pub fn create_meta(&self) {
-        self.exchange.submit(Box::new(|worker| worker.create_meta()));
+        self.exchange.submit(Command::CreateMeta);
     }
 
     /// Asks to join the meta group, which is hosted by some of `nodes`.
     pub fn join_meta(&self, nodes: Vec<u32>) {
-        self.exchange.submit(Box::new(move |worker| worker.join_meta(&nodes)));
+        self.exchange.submit(Command::JoinMeta { nodes });
     }
 
     /// Proposes a meta entry, which is reported as an event once committed. A response is sent only if the entry may
     /// never commit.
     pub fn propose(&self, data: Vec<u8>, request_id: u64) {
-        self.exchange.submit(Box::new(move |worker| worker.propose_meta(data, request_id)));
+        self.exchange.submit(Command::ProposeMeta { data, request_id });
     }
 
     /// Reports that the control plane has persisted `state`, which covers entries up to `index`.
     pub fn meta_stored(&self, index: u64, state: Vec<u8>) {
-        self.exchange.submit(Box::new(move |worker| worker.on_meta_stored(index, state)));
+        self.exchange.submit(Command::MetaStored { index, state });
     }
 
     /// Checkpoints all streams and stops the thread.

@@ -1,0 +1,231 @@
+//! The queues that connect the stream worker to the forwarding thread and the control plane.
+
+pub(crate) mod commands;
+pub(crate) mod events;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::Duration;
+
+use natsfleet_core::stream_input::{runs, Capacity, KIND_BITS, PACKET_RESERVE_BYTES, PUBLISH};
+
+use self::commands::Command;
+use crate::sys::{lock, Waker};
+
+/// Default limit on message bytes waiting for the WAL. Publishers are throttled much earlier; the remainder is headroom
+/// for data in flight.
+const PUBLISHES_BYTES_MAX: usize = 256 << 20;
+/// Backlog above which the streams that contribute to it are throttled.
+const THROTTLE_BYTES: usize = 8 << 20;
+/// A stream that adds less than this to the backlog is not throttled until the backlog reaches a quarter of its limit.
+const MINOR_BYTES: usize = 64 << 10;
+/// Outgoing backlog above which Raft packets are dropped.
+const OUTGOING_BYTES_MAX: usize = 64 << 20;
+/// Maximum count and size of pooled buffers.
+const SPARES_MAX: usize = 4;
+const SPARE_BYTES_MAX: usize = 8 << 20;
+
+/// Pending input for the stream worker.
+#[derive(Default)]
+pub(crate) struct Inbox {
+    pub(crate) intake: Vec<Vec<u8>>,
+    /// Number of publishes among the messages.
+    publishes: usize,
+    /// Bytes received per stream after the backlog passed the throttle threshold.
+    excess: BTreeMap<u32, usize>,
+    pub(crate) commands: Vec<Command>,
+    pub(crate) stop: bool,
+}
+
+impl Inbox {
+    /// Whether publishers may have been throttled on account of this backlog.
+    pub(crate) fn was_overloaded(&self) -> bool {
+        !self.excess.is_empty()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.intake.is_empty() && self.commands.is_empty() && !self.stop
+    }
+}
+
+/// The queues and flow control state shared by both threads.
+pub(crate) struct Exchange {
+    /// Limit on the incoming backlog. Publishes are rejected before it is reached.
+    pending_max: Capacity,
+    forwarder: Arc<Waker>,
+    inbox: Mutex<Inbox>,
+    arrived: Condvar,
+    pending_bytes: AtomicUsize,
+    pending_publishes: AtomicUsize,
+    /// Streams with entries waiting for capacity in their Raft group, and the total size of those entries.
+    queued: Mutex<BTreeSet<u32>>,
+    queued_bytes: AtomicUsize,
+    outgoing: Mutex<Vec<Vec<u8>>>,
+    /// Bytes queued since the forwarding thread last drained `outgoing`.
+    outgoing_bytes: AtomicUsize,
+    congested: AtomicBool,
+    spares: Mutex<Vec<Vec<u8>>>,
+}
+
+impl Exchange {
+    /// Creates an exchange with optional limits on the size and number of pending publishes.
+    pub(crate) fn new(forwarder: Arc<Waker>, bytes: Option<usize>, publishes: Option<usize>) -> Self {
+        let bytes = bytes.unwrap_or(PUBLISHES_BYTES_MAX).saturating_add(PACKET_RESERVE_BYTES);
+        Self {
+            pending_max: Capacity { bytes, publishes: publishes.unwrap_or(usize::MAX) },
+            forwarder,
+            inbox: Mutex::default(),
+            arrived: Condvar::new(),
+            pending_bytes: AtomicUsize::new(0),
+            pending_publishes: AtomicUsize::new(0),
+            queued: Mutex::default(),
+            queued_bytes: AtomicUsize::new(0),
+            outgoing: Mutex::default(),
+            outgoing_bytes: AtomicUsize::new(0),
+            congested: AtomicBool::new(false),
+            spares: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn wake_forwarder(&self) {
+        self.forwarder.wake();
+    }
+
+    fn put(&self, add: impl FnOnce(&mut Inbox)) {
+        let mut inbox = lock(&self.inbox);
+        let was_empty = inbox.is_empty();
+        add(&mut inbox);
+        drop(inbox);
+        if was_empty {
+            self.arrived.notify_one();
+        }
+    }
+
+    /// Queues messages for the stream worker, of which `publishes` are publishes.
+    pub(crate) fn push_incoming(&self, messages: Vec<u8>, publishes: usize) {
+        self.pending_bytes.fetch_add(messages.len(), Ordering::AcqRel);
+        self.pending_publishes.fetch_add(publishes, Ordering::AcqRel);
+        self.put(|inbox| {
+            if self.is_behind() {
+                for (tag, run) in runs(&messages).filter(|(tag, _)| tag & ((1 << KIND_BITS) - 1) == PUBLISH) {
+                    *inbox.excess.entry(tag >> KIND_BITS).or_default() += run.len();
+                }
+            }
+            inbox.intake.push(messages);
+            inbox.publishes += publishes;
+        });
+    }
+
+    fn is_behind(&self) -> bool {
+        self.pending_bytes.load(Ordering::Acquire) > THROTTLE_BYTES || self.is_far_behind()
+    }
+
+    fn is_far_behind(&self) -> bool {
+        self.pending_bytes.load(Ordering::Acquire) > (self.pending_max.bytes - PACKET_RESERVE_BYTES) / 4
+            || self.pending_publishes.load(Ordering::Acquire) > self.pending_max.publishes / 4
+    }
+
+    /// The streams whose publishers must be throttled, because the disk or their followers are behind.
+    pub(crate) fn overloaded(&self) -> BTreeSet<u32> {
+        let mut groups = BTreeSet::new();
+        if self.queued_bytes.load(Ordering::Acquire) > 0 {
+            groups.clone_from(&lock(&self.queued));
+        }
+        if self.is_behind() {
+            let exempt_bytes = if self.is_far_behind() { 0 } else { MINOR_BYTES };
+            groups.extend(
+                lock(&self.inbox).excess.iter().filter(|(_, bytes)| **bytes > exempt_bytes).map(|(group, _)| group),
+            );
+        }
+        groups
+    }
+
+    /// Records the entries waiting for capacity in Raft groups. Returns true if their size changed.
+    pub(crate) fn set_queued(&self, groups: &BTreeSet<u32>, bytes: usize) -> bool {
+        lock(&self.queued).clone_from(groups);
+        self.queued_bytes.swap(bytes, Ordering::AcqRel) != bytes
+    }
+
+    /// Returns the remaining capacity for incoming messages.
+    pub(crate) fn capacity(&self) -> Capacity {
+        Capacity {
+            bytes: self
+                .pending_max
+                .bytes
+                .saturating_sub(self.pending_bytes.load(Ordering::Acquire) + self.queued_bytes.load(Ordering::Acquire)),
+            publishes: self.pending_max.publishes.saturating_sub(self.pending_publishes.load(Ordering::Acquire)),
+        }
+    }
+
+    pub(crate) fn submit(&self, command: Command) {
+        self.put(|inbox| inbox.commands.push(command));
+    }
+
+    pub(crate) fn stop(&self) {
+        self.put(|inbox| inbox.stop = true);
+    }
+
+    /// Takes all pending input, waiting up to `timeout` if there is none.
+    pub(crate) fn take(&self, timeout: Option<Duration>) -> Inbox {
+        let mut inbox = lock(&self.inbox);
+        if inbox.is_empty() && timeout != Some(Duration::ZERO) {
+            let poisoned = std::sync::PoisonError::into_inner;
+            inbox = match timeout {
+                None => self.arrived.wait(inbox).unwrap_or_else(poisoned),
+                Some(timeout) => {
+                    self.arrived.wait_timeout(inbox, timeout).map_or_else(|error| error.into_inner().0, |woken| woken.0)
+                }
+            };
+        }
+        let taken = std::mem::take(&mut *inbox);
+        let bytes = taken.intake.iter().map(Vec::len).sum();
+        self.pending_bytes.fetch_sub(bytes, Ordering::AcqRel);
+        self.pending_publishes.fetch_sub(taken.publishes, Ordering::AcqRel);
+        taken
+    }
+
+    /// Queues messages for the forwarding thread. Returns true if it must be woken.
+    pub(crate) fn push_outgoing(&self, messages: Vec<u8>) -> bool {
+        let bytes = messages.len();
+        lock(&self.outgoing).push(messages);
+        self.outgoing_bytes.fetch_add(bytes, Ordering::AcqRel) == 0
+    }
+
+    /// Returns true if there is capacity for Raft packets. Dropped packets are retransmitted.
+    pub(crate) fn accepts_packets(&self) -> bool {
+        self.outgoing_bytes.load(Ordering::Acquire) < OUTGOING_BYTES_MAX
+    }
+
+    /// Takes the messages queued for the forwarding thread.
+    pub(crate) fn take_outgoing(&self) -> Vec<Vec<u8>> {
+        if self.outgoing_bytes.swap(0, Ordering::AcqRel) == 0 {
+            return Vec::new();
+        }
+        std::mem::take(&mut *lock(&self.outgoing))
+    }
+
+    /// Pauses or resumes delivery to consumers.
+    pub(crate) fn set_congested(&self, congested: bool) {
+        if self.congested.swap(congested, Ordering::AcqRel) && !congested {
+            self.submit(Command::ResumeDelivery);
+        }
+    }
+
+    pub(crate) fn is_congested(&self) -> bool {
+        self.congested.load(Ordering::Acquire)
+    }
+
+    /// Returns an empty buffer, from the pool if possible.
+    pub(crate) fn take_buffer(&self) -> Vec<u8> {
+        lock(&self.spares).pop().unwrap_or_default()
+    }
+
+    pub(crate) fn recycle(&self, mut buffer: Vec<u8>) {
+        let mut spares = lock(&self.spares);
+        if buffer.capacity() > 0 && buffer.capacity() <= SPARE_BYTES_MAX && spares.len() < SPARES_MAX {
+            buffer.clear();
+            spares.push(buffer);
+        }
+    }
+}

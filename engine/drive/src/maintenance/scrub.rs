@@ -1,0 +1,275 @@
+//! Background scrubbing: compares the content of replicas and trusts the majority.
+//!
+//! The leader asks all replicas to hash one range of messages at a time, and each follower sends back its digest. A
+//! stream is scanned from the start after a leader change or peer restart, and incrementally after that.
+//!
+//! A replica that differs or cannot read its messages is rebuilt. The leader allows one rebuild at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use natsfleet_streams::raft::{FollowerStatus, PeerId, Role};
+
+use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::replicas::table::Replicas;
+use crate::replication::leader_transfer::LeaderTransfers;
+use crate::replication::peers::Peers;
+use crate::storage::wal::Raft;
+
+/// A node requests one digest per interval, which bounds the reading at 10 MiB/s.
+const REQUEST_NS: u64 = 100_000_000;
+/// How long after a change a stream is compared.
+const DELAY_NS: u64 = 5_000_000_000;
+/// The size of an entry that holds only a request.
+const REQUEST_ENTRY_BYTES: usize = 22;
+/// Number of recent digests kept per group for late responses.
+const ROUNDS_MAX: usize = 8;
+/// A replica that lags by fewer entries counts as current.
+const CURRENT_LAG_MAX: u64 = 64;
+/// Encoded size of a report: group, entry index and hash.
+const REPORT_BYTES: usize = 20;
+
+/// Message types, stored in the first byte.
+const DIGEST: u8 = 2;
+const MISMATCH: u8 = 3;
+const REBUILD_REQUEST: u8 = 4;
+const REBUILD_GRANT: u8 = 5;
+
+/// A replica's digest at a log index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct DigestReport {
+    group: u32,
+    entry: u64,
+    hash: u64,
+}
+
+/// Scrub progress of a group that this node leads.
+#[derive(Default)]
+struct Scan {
+    next: u64,
+    /// The hashes at each entry, by node.
+    rounds: BTreeMap<u64, BTreeMap<u32, u64>>,
+    is_queued: bool,
+    /// A difference without a majority has been logged.
+    is_reported: bool,
+}
+
+/// Scrub state for all groups that this node leads.
+pub(crate) struct Scrubber {
+    scans: BTreeMap<u32, Scan>,
+    /// When each group is due.
+    queue: BTreeSet<(u64, u32)>,
+    /// The replica allowed to rebuild, by group. It rejoins under a new peer ID.
+    rebuilding: BTreeMap<u32, PeerId>,
+    next_request_ns: u64,
+    peers: Peers,
+    clock: Clock,
+    events: Arc<EventQueue>,
+}
+
+fn decode_reports(message: &[u8]) -> impl Iterator<Item = DigestReport> + '_ {
+    message.chunks_exact(REPORT_BYTES).filter_map(|report| {
+        let (group, rest) = report.split_first_chunk()?;
+        let (entry, rest) = rest.split_first_chunk()?;
+        let hash = rest.first_chunk()?;
+        let (group, entry) = (u32::from_le_bytes(*group), u64::from_le_bytes(*entry));
+        Some(DigestReport { group, entry, hash: u64::from_le_bytes(*hash) })
+    })
+}
+
+impl Scrubber {
+    pub(crate) fn new(peers: Peers, clock: Clock, events: Arc<EventQueue>) -> Self {
+        Self {
+            scans: BTreeMap::new(),
+            queue: BTreeSet::new(),
+            rebuilding: BTreeMap::new(),
+            next_request_ns: 0,
+            peers,
+            clock,
+            events,
+        }
+    }
+
+    pub(crate) fn due_ns(&self) -> Option<u64> {
+        self.queue.first().map(|(due_ns, _)| self.next_request_ns.max(*due_ns))
+    }
+
+    fn enqueue(&mut self, group: u32, due_ns: u64) {
+        if self.scans.get_mut(&group).is_some_and(|scan| !std::mem::replace(&mut scan.is_queued, true)) {
+            self.queue.insert((due_ns, group));
+        }
+    }
+
+    fn send(&mut self, replicas: &mut Replicas, node: u32, kind: u8, reports: &[DigestReport]) {
+        let mut message = vec![kind];
+        for report in reports {
+            message.extend_from_slice(&report.group.to_le_bytes());
+            message.extend_from_slice(&report.entry.to_le_bytes());
+            message.extend_from_slice(&report.hash.to_le_bytes());
+        }
+        self.peers.send_scrub_message(replicas, node, &message);
+    }
+
+    /// Restarts all scans, because a restarted peer may have different files.
+    pub(crate) fn restart_all(&mut self, replicas: &Replicas) {
+        for group in self.scans.keys().copied().collect::<Vec<_>>() {
+            self.restart(replicas, group);
+        }
+    }
+
+    /// Restarts a stream's scan if this node leads it, and drops the scan otherwise.
+    pub(crate) fn restart(&mut self, replicas: &Replicas, group: u32) {
+        if replicas.get(group).is_some_and(|replica| replica.is_leader() && !replica.is_in_memory()) {
+            self.scans.entry(group).or_default().next = 0;
+            self.enqueue(group, self.clock.elapsed_ns() + DELAY_NS);
+        } else {
+            self.scans.remove(&group);
+        }
+    }
+
+    /// Requests the next digest if one is due.
+    pub(crate) fn request_digests(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool) {
+        let now_ns = self.clock.elapsed_ns();
+        while self.due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
+            let Some((_, group)) = self.queue.pop_first() else { return };
+            let Some(scan) = self.scans.get_mut(&group) else { continue };
+            let has_peers = raft.status(group, now_ns).is_some_and(|view| !view.followers.is_empty());
+            scan.is_queued = false;
+            if has_peers && !is_disk_full && replicas.contains(group) {
+                replicas.update(group, |stream, effects| stream.request_digest(scan.next, effects));
+                self.next_request_ns = now_ns + REQUEST_NS;
+            }
+        }
+    }
+
+    /// Reports any digest that the applied entry produced, and schedules a scan if the entry changed the stream.
+    pub(crate) fn on_applied(&mut self, raft: &Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
+        let Some(stream) = replicas.get(group).map(|replica| replica.stream()) else { return };
+        let digest = stream.digest().filter(|digest| digest.entry == stream.applied());
+        let now_ns = self.clock.elapsed_ns();
+        if let Some(digest) = digest {
+            let report = DigestReport { group, entry: digest.entry, hash: digest.hash };
+            if let Some(scan) = self.scans.get_mut(&group).filter(|scan| scan.next == digest.from) {
+                scan.next = digest.next;
+                if !digest.is_last {
+                    scan.is_queued = true;
+                    self.queue.retain(|(_, queued)| *queued != group);
+                    self.queue.insert((now_ns, group));
+                }
+            }
+            match raft.role(group) {
+                Some(Role::Follower(Some(leader))) => self.send(replicas, leader.node, DIGEST, &[report]),
+                _ => self.check_digest(raft, replicas, raft.peer_id().node, report),
+            }
+        }
+        if bytes != REQUEST_ENTRY_BYTES {
+            self.enqueue(group, now_ns + DELAY_NS);
+        }
+    }
+
+    /// Handles a scrub message from another node. Returns the groups that their leader allows this node to rebuild.
+    pub(crate) fn handle_message(
+        &mut self,
+        raft: &Raft,
+        replicas: &mut Replicas,
+        sender: &[u8],
+        message: &[u8],
+    ) -> Vec<u32> {
+        let (Some(node), Some((&kind, reports))) = (self.peers.node_of(sender), message.split_first()) else {
+            return Vec::new();
+        };
+        match kind {
+            DIGEST => decode_reports(reports).for_each(|report| self.check_digest(raft, replicas, node, report)),
+            MISMATCH => {
+                // A replica that has been rebuilt meanwhile has no digest.
+                for DigestReport { group, .. } in decode_reports(reports) {
+                    if replicas.get(group).is_some_and(|replica| replica.stream().digest().is_some()) {
+                        replicas.mark_damaged(group);
+                    }
+                }
+            }
+            REBUILD_REQUEST => {
+                decode_reports(reports).for_each(|report| self.grant_rebuild(raft, replicas, node, report))
+            }
+            REBUILD_GRANT => return decode_reports(reports).map(|report| report.group).collect(),
+            _ => {}
+        }
+        Vec::new()
+    }
+
+    /// Records a replica's digest. Once a majority agrees, replicas that differ are marked damaged.
+    fn check_digest(&mut self, raft: &Raft, replicas: &mut Replicas, node: u32, report: DigestReport) {
+        let Some(voters) = raft.status(report.group, self.clock.elapsed_ns()).map(|view| view.voters.len()) else {
+            return;
+        };
+        let Some(scan) = self.scans.get_mut(&report.group) else { return };
+        let hashes = scan.rounds.entry(report.entry).or_default();
+        hashes.insert(node, report.hash);
+        let hashes = hashes.clone();
+        if scan.rounds.len() > ROUNDS_MAX {
+            scan.rounds.pop_first();
+        }
+        let has_majority =
+            |hash: &&u64| hashes.values().filter(|other| other == hash).count() > voters.max(hashes.len()) / 2;
+        let Some(&majority_hash) = hashes.values().find(has_majority) else {
+            if hashes.len() >= voters && !std::mem::replace(&mut scan.is_reported, true) {
+                self.events.report_incident(
+                    report.group,
+                    &serde_json::json!({"what": "replicas_differ", "index": report.entry}),
+                );
+            }
+            return;
+        };
+        for (node, _) in hashes.into_iter().filter(|(_, hash)| *hash != majority_hash) {
+            match node == raft.peer_id().node {
+                true => replicas.mark_damaged(report.group),
+                false => self.send(replicas, node, MISMATCH, &[report]),
+            }
+        }
+    }
+
+    /// Asks the leader of each damaged stream for permission to rebuild. A damaged leader transfers leadership first.
+    pub(crate) fn request_rebuilds(&mut self, raft: &Raft, replicas: &mut Replicas, transfers: &mut LeaderTransfers) {
+        for group in replicas.damaged().clone() {
+            match raft.role(group) {
+                Some(Role::Follower(Some(leader))) => {
+                    self.send(replicas, leader.node, REBUILD_REQUEST, &[DigestReport { group, entry: 0, hash: 0 }]);
+                }
+                Some(Role::Leader)
+                    if raft.status(group, self.clock.elapsed_ns()).is_some_and(|view| view.followers.is_empty()) =>
+                {
+                    replicas.clear_damaged(group);
+                    self.events.warn(format!(
+                        "messages of group {group} cannot be read, and there is no other replica to recover from"
+                    ));
+                }
+                Some(Role::Leader) => transfers.start(raft, replicas, group, 0),
+                Some(_) => {}
+                None => {
+                    replicas.clear_damaged(group);
+                }
+            }
+        }
+    }
+
+    /// Allows a replica to rebuild if the others form a quorum and none of them is rebuilding.
+    fn grant_rebuild(&mut self, raft: &Raft, replicas: &mut Replicas, node: u32, report: DigestReport) {
+        let Some(view) = raft.status(report.group, self.clock.elapsed_ns()).filter(|view| view.is_leader) else {
+            return;
+        };
+        let Some(&peer) = view.voters.iter().find(|peer| peer.node == node) else { return };
+        let rebuilding = self.rebuilding.get(&report.group);
+        if rebuilding.is_some_and(|other| *other != peer && view.voters.contains(other)) {
+            return;
+        }
+        let is_current =
+            |other: &&FollowerStatus| view.voters.contains(&other.peer) && other.alive && other.lag < CURRENT_LAG_MAX;
+        let healthy = view.followers.iter().filter(|other| other.peer != peer).filter(is_current).count() + 1;
+        // With two replicas, the group recovers from the leader's copy alone.
+        if healthy > view.voters.len() / 2 || (view.voters.len() == 2 && !replicas.damaged().contains(&report.group)) {
+            self.rebuilding.insert(report.group, peer);
+            self.send(replicas, node, REBUILD_GRANT, &[report]);
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! A connection's socket and its unprocessed input.
+
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+
+use crate::net::fairness::ReadBudget;
+use crate::transport::layers::Layers;
+
+/// The lifecycle state of a socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// Reading and writing normally.
+    Open,
+    /// Closed by the core; pending output is still being written.
+    Flushing,
+    /// The write side is shut down, and the socket lingers while the peer reads.
+    Draining,
+    /// Closed, but an I/O pool job is still in flight.
+    Closed,
+}
+
+/// The I/O driver's per-connection state.
+pub(crate) struct Socket {
+    pub fd: OwnedFd,
+    pub cid: u64,
+    /// TLS, S2 and WebSocket layers, if any.
+    pub layers: Option<Box<Layers>>,
+    pub phase: Phase,
+    /// Input after the last complete frame.
+    pub partial: Vec<u8>,
+    /// Length that `partial` must reach before parsing is retried.
+    pub need: usize,
+    /// Reading is paused by backpressure, or while the core waits for the control plane.
+    pub read_paused: bool,
+    /// When the pause ends, unless the publisher is released earlier.
+    pub paused_until_ns: u64,
+    pub budget: ReadBudget,
+    pub wants_write: bool,
+    /// The I/O pool holds the output buffer.
+    pub write_offloaded: bool,
+    /// The I/O pool is reading from the socket.
+    pub read_offloaded: bool,
+    pub watched_read: bool,
+    pub watched_write: bool,
+    /// The socket is temporarily removed from epoll.
+    pub deregistered: bool,
+    /// The socket returned `ECONNRESET`, which the kernel reports only once.
+    pub was_reset: bool,
+}
+
+impl Socket {
+    pub fn new(fd: OwnedFd, cid: u64, layers: Option<Box<Layers>>, input: Vec<u8>) -> Self {
+        Self {
+            fd,
+            cid,
+            layers,
+            phase: Phase::Open,
+            partial: input,
+            need: 1,
+            read_paused: false,
+            paused_until_ns: 0,
+            budget: ReadBudget::new(),
+            wants_write: false,
+            write_offloaded: false,
+            read_offloaded: false,
+            watched_read: true,
+            watched_write: false,
+            deregistered: false,
+            was_reset: false,
+        }
+    }
+
+    pub fn raw_fd(&self) -> RawFd {
+        self.fd.as_raw_fd()
+    }
+
+    /// Peeks one byte. Returns 0 at EOF and `WouldBlock` if no input is available.
+    pub fn peek(&self) -> io::Result<usize> {
+        let mut probe = [0u8; 1];
+        // SAFETY: peeks at most one byte into an array of one.
+        let count =
+            unsafe { libc::recv(self.raw_fd(), probe.as_mut_ptr().cast(), 1, libc::MSG_PEEK | libc::MSG_DONTWAIT) };
+        usize::try_from(count).map_err(|_| io::Error::last_os_error())
+    }
+}

@@ -1,0 +1,212 @@
+//! Per-stream directories and their atomic replacement by snapshots.
+//!
+//! A received snapshot replaces the current directory by renaming. After a crash, either the old or the new state
+//! remains; `StreamDirs::open` cleans up an interrupted replacement.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use natsfleet_streams::store::{check_versions, StorageError};
+
+use super::block_files::{create_directory, sync_directory, BlockFiles};
+use super::encryption::Keys;
+use super::file_cache::FileCache;
+
+/// The directories of all streams.
+#[derive(Debug, Clone)]
+pub(crate) struct StreamDirs {
+    streams: PathBuf,
+    quarantine: PathBuf,
+    keys: Keys,
+    open: Arc<Mutex<FileCache>>,
+}
+
+fn remove(directory: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+impl StreamDirs {
+    pub(crate) fn new(directory: &Path, keys: Keys) -> Self {
+        Self {
+            streams: directory.join("streams"),
+            quarantine: directory.join("quarantine"),
+            keys,
+            open: Arc::default(),
+        }
+    }
+
+    fn path(&self, group: u32) -> PathBuf {
+        self.streams.join(group.to_string())
+    }
+
+    /// Returns the staging directory for an incoming snapshot.
+    fn incoming(&self, group: u32) -> PathBuf {
+        self.streams.join(format!("{group}.incoming"))
+    }
+
+    /// Returns the directory that holds the old files during a replacement.
+    fn former(&self, group: u32) -> PathBuf {
+        self.streams.join(format!("{group}.former"))
+    }
+
+    /// Lists the groups that have files on disk.
+    pub(crate) fn groups(&self) -> io::Result<Vec<u32>> {
+        let entries = match fs::read_dir(&self.streams) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut groups = Vec::new();
+        for entry in entries {
+            let name = entry?.file_name();
+            groups.extend(name.to_str().and_then(|name| name.split('.').next()?.parse::<u32>().ok()));
+        }
+        Ok(groups)
+    }
+
+    /// Fails if a stream has a format that this release cannot read. Modifies nothing.
+    pub(crate) fn check_versions(&self) -> io::Result<()> {
+        for directory in self.groups()?.into_iter().map(|group| self.path(group)) {
+            let files = BlockFiles::read_only(directory.clone(), self.keys.clone());
+            if let Err(StorageError::Unavailable(reason)) = check_versions(&files) {
+                return Err(io::Error::other(format!("{}: {reason}", directory.display())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a partly received snapshot.
+    pub(crate) fn abort_snapshot(&self, group: u32) {
+        // Leftovers are removed by the next snapshot or restart.
+        let _removed = remove(&self.incoming(group));
+    }
+
+    /// Opens a stream's directory, creating it if necessary.
+    pub(crate) fn open(&self, group: u32) -> io::Result<BlockFiles> {
+        let (current, former) = (self.path(group), self.former(group));
+        if former.exists() && !current.exists() {
+            fs::rename(&former, &current)?;
+        }
+        remove(&former)?;
+        remove(&self.incoming(group))?;
+        BlockFiles::open(current, self.keys.clone(), &self.open)
+    }
+
+    /// Creates an empty staging directory.
+    pub(crate) fn begin_snapshot(&self, group: u32) -> io::Result<BlockFiles> {
+        remove(&self.incoming(group))?;
+        BlockFiles::open(self.incoming(group), self.keys.clone(), &self.open)
+    }
+
+    /// Swaps in the staged snapshot and opens it. Must be followed by `commit_replace` or `rollback_replace`.
+    pub(crate) fn replace(&self, group: u32) -> io::Result<BlockFiles> {
+        let (current, former) = (self.path(group), self.former(group));
+        remove(&former)?;
+        if current.exists() {
+            fs::rename(&current, &former)?;
+        }
+        fs::rename(self.incoming(group), &current).inspect_err(|_| drop(fs::rename(&former, &current)))?;
+        BlockFiles::open(current, self.keys.clone(), &self.open)
+    }
+
+    /// Removes the old files.
+    pub(crate) fn commit_replace(&self, group: u32) -> io::Result<()> {
+        remove(&self.former(group))
+    }
+
+    /// Discards the snapshot and restores the old files.
+    pub(crate) fn rollback_replace(&self, group: u32) -> io::Result<()> {
+        remove(&self.path(group))?;
+        fs::rename(self.former(group), self.path(group))?;
+        sync_directory(&self.streams)
+    }
+
+    /// Moves a stream's files to quarantine, writes the reason next to them and returns the new path.
+    pub(crate) fn quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
+        create_directory(&self.quarantine)?;
+        let free = |number: &u32| !self.quarantine.join(format!("{group}-{number}")).exists();
+        let number = (1..).find(free).unwrap_or_default();
+        let target = self.quarantine.join(format!("{group}-{number}"));
+        fs::write(target.with_extension("txt"), format!("{reason}\n"))?;
+        fs::rename(self.path(group), &target)?;
+        sync_directory(&self.quarantine)?;
+        sync_directory(&self.streams)?;
+        Ok(target)
+    }
+
+    /// Removes all directories of a deleted stream.
+    pub(crate) fn discard(&self, group: u32) -> io::Result<()> {
+        remove(&self.incoming(group))?;
+        remove(&self.former(group))?;
+        remove(&self.path(group))?;
+        match self.streams.exists() {
+            true => sync_directory(&self.streams),
+            false => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use natsfleet_streams::store::{BlockStorage, FileName};
+
+    use super::*;
+
+    struct TempDir(PathBuf);
+
+    impl Drop for TempDir {
+        fn drop(&mut self) {
+            fs::remove_dir_all(&self.0).unwrap();
+        }
+    }
+
+    fn setup(name: &str) -> (TempDir, StreamDirs) {
+        let directory = std::env::temp_dir().join(format!("stream-dirs-{name}-{}", std::process::id()));
+        let dirs = StreamDirs::new(&directory, Keys::default());
+        dirs.open(7).unwrap().write(FileName::State(0), 0, b"old").unwrap();
+        dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
+        (TempDir(directory), dirs)
+    }
+
+    fn state(files: &BlockFiles) -> u64 {
+        files.list().unwrap().iter().map(|(_, bytes)| *bytes).sum()
+    }
+
+    #[test]
+    fn snapshot_replaces_old_state() {
+        let (_temp, dirs) = setup("replace");
+        assert_eq!(state(&dirs.replace(7).unwrap()), 5);
+        dirs.rollback_replace(7).unwrap();
+        assert_eq!(state(&dirs.open(7).unwrap()), 3);
+        dirs.begin_snapshot(7).unwrap().write(FileName::State(0), 0, b"newer").unwrap();
+        dirs.replace(7).unwrap();
+        dirs.commit_replace(7).unwrap();
+        assert_eq!(state(&dirs.open(7).unwrap()), 5);
+        assert_eq!(dirs.groups().unwrap(), [7]);
+        dirs.discard(7).unwrap();
+        assert!(dirs.groups().unwrap().is_empty());
+    }
+
+    #[test]
+    fn crash_between_renames_keeps_old_state() {
+        let (_temp, dirs) = setup("crash");
+        fs::rename(dirs.path(7), dirs.former(7)).unwrap();
+        assert_eq!(state(&dirs.open(7).unwrap()), 3);
+        assert_eq!(fs::read_dir(&dirs.streams).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn quarantine_keeps_files_and_reason() {
+        let (_temp, dirs) = setup("quarantine");
+        let first = dirs.quarantine(7, "for a test").unwrap();
+        dirs.open(7).unwrap();
+        let second = dirs.quarantine(7, "again").unwrap();
+        assert_ne!(first, second);
+        assert_eq!(fs::read_to_string(first.with_extension("txt")).unwrap(), "for a test\n");
+        assert_eq!(fs::read(first.join("state.0")).unwrap(), b"old");
+    }
+}

@@ -1,0 +1,92 @@
+//! A node-wide cache of open files, so that the descriptor limit does not bound the number of streams.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use natsfleet_streams::store::FileName;
+
+use super::encryption::EncryptedFile;
+
+const CAPACITY_MAX: u64 = 4096;
+/// The cache takes at most this fraction of the descriptor limit.
+const LIMIT_DIVISOR: u64 = 4;
+
+/// A directory ID and a file name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FileKey(pub u64, pub FileName);
+
+#[derive(Debug)]
+struct Cached {
+    content: EncryptedFile,
+    last_used: u64,
+}
+
+/// An LRU cache of open files.
+#[derive(Debug)]
+pub(crate) struct FileCache {
+    files: BTreeMap<FileKey, Cached>,
+    capacity: usize,
+    clock: u64,
+}
+
+impl Default for FileCache {
+    fn default() -> Self {
+        let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+        // SAFETY: the call writes one `rlimit`, which lives until it returns.
+        unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) };
+        Self {
+            files: BTreeMap::new(),
+            capacity: (limit.rlim_cur / LIMIT_DIVISOR).clamp(2, CAPACITY_MAX) as usize,
+            clock: 0,
+        }
+    }
+}
+
+impl FileCache {
+    /// Returns a unique, increasing ID.
+    pub(crate) fn next_id(&mut self) -> u64 {
+        self.clock += 1;
+        self.clock
+    }
+
+    /// Returns the cached file, calling `open` on a miss.
+    pub(crate) fn get(
+        &mut self,
+        key: FileKey,
+        open: impl Fn() -> io::Result<EncryptedFile>,
+    ) -> io::Result<&mut EncryptedFile> {
+        let last_used = self.next_id();
+        if !self.files.contains_key(&key) {
+            if self.files.len() >= self.capacity {
+                self.close_older_half();
+            }
+            let content = open().or_else(|error| match error.raw_os_error() {
+                Some(libc::EMFILE | libc::ENFILE) => {
+                    self.files.clear();
+                    open()
+                }
+                _ => Err(error),
+            })?;
+            self.files.insert(key, Cached { content, last_used });
+        }
+        let cached = self.files.get_mut(&key).ok_or(io::ErrorKind::NotFound)?;
+        cached.last_used = last_used;
+        Ok(&mut cached.content)
+    }
+
+    fn close_older_half(&mut self) {
+        let mut times: Vec<u64> = self.files.values().map(|cached| cached.last_used).collect();
+        let (_, &mut median, _) = times.select_nth_unstable(self.files.len() / 2);
+        self.files.retain(|_, cached| cached.last_used >= median);
+    }
+
+    pub(crate) fn close(&mut self, key: FileKey) {
+        self.files.remove(&key);
+    }
+
+    pub(crate) fn close_directory(&mut self, number: u64) {
+        let all = FileKey(number, FileName::Block(0))..FileKey(number + 1, FileName::Block(0));
+        let keys: Vec<FileKey> = self.files.range(all).map(|(key, _)| *key).collect();
+        keys.into_iter().for_each(|key| self.close(key));
+    }
+}

@@ -1,0 +1,165 @@
+//! Reads the store of a stopped node without changing it: checkpoints from disk, later WAL entries replayed in memory.
+
+use std::fs::File;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use natsfleet_streams::entry;
+use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
+use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
+use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
+use natsfleet_streams::wal::{FileError, WalFiles};
+
+use super::block_files::BlockFiles;
+use super::encryption::{EncryptedFile, Keys};
+use super::wal::{describe_corruption, META};
+use super::wal_files::{list_segments, segment_path};
+
+/// WAL segments; every change is discarded.
+struct ReadOnlyWal {
+    directory: PathBuf,
+    keys: Keys,
+}
+
+impl WalFiles for ReadOnlyWal {
+    fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
+        let file = File::open(segment_path(&self.directory, segment));
+        let read = file.and_then(|file| EncryptedFile::new(file, &self.keys)?.read(offset, into));
+        read.map_err(|error| FileError::Other(error.to_string()))
+    }
+
+    fn list(&mut self) -> Result<Vec<u64>, FileError> {
+        if self.directory.exists() {
+            list_segments(&self.directory)
+        } else {
+            Ok(Vec::new())
+        }
+    }
+
+    fn create(&mut self, _: u64, _: u64) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    fn write(&mut self, _: u64, _: u64, _: &[u8]) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    fn sync(&mut self, _: u64) -> Result<(), FileError> {
+        Ok(())
+    }
+
+    fn close(&mut self, _: u64, _: u64) {}
+
+    fn remove(&mut self, _: u64) {}
+
+    fn quarantine(&mut self, _: u64, _: &str) {}
+}
+
+/// A stream's files, with new ones kept in memory. Replay only appends to new blocks.
+struct Overlay {
+    disk: BlockFiles,
+    new: MemoryBlocks,
+}
+
+impl BlockStorage for Overlay {
+    fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        self.new.write(name, offset, bytes)
+    }
+
+    fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.new.read(name, offset, into).or_else(|_| self.disk.read(name, offset, into))
+    }
+
+    fn erase(&mut self, _: FileName, _: u64, _: usize) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn sync(&mut self, _: FileName) -> Result<(), StorageError> {
+        Ok(())
+    }
+
+    fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
+        self.new.replace(name, bytes)
+    }
+
+    fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
+        self.new.remove(name)
+    }
+
+    fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
+        self.disk.list()
+    }
+}
+
+/// A store, with one stream open at a time.
+pub struct OfflineStore {
+    raft: MultiRaft<ReadOnlyWal>,
+    keys: Keys,
+    stream: Option<Stream<Overlay>>,
+    findings: Vec<String>,
+}
+
+impl OfflineStore {
+    /// Reads the WAL of the node with ID `node`.
+    pub fn open(directory: &Path, node: u32, keys: Keys) -> io::Result<Self> {
+        let log = ReadOnlyWal { directory: directory.join("log"), keys: keys.clone() };
+        let settings = RaftConfig { fence_on_corruption: false, ..RaftConfig::new(node, 1) };
+        let (mut raft, _) = MultiRaft::open(log, settings, 0).map_err(|fault| io::Error::other(fault.to_string()))?;
+        let notices = raft.take_notices();
+        let findings = notices
+            .iter()
+            .filter(|notice| !matches!(notice, Notice::TornWrite { .. }))
+            .filter_map(describe_corruption)
+            .collect();
+        Ok(Self { raft, keys, stream: None, findings })
+    }
+
+    /// Returns the corruption found since the last call.
+    pub fn take_findings(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.findings)
+    }
+
+    /// Returns the meta entries that follow index `after`, as `(index, data)`.
+    pub fn meta_entries(&mut self, after: u64) -> Vec<(u64, Vec<u8>)> {
+        let mut entries = Vec::new();
+        if let Err(index) = self.raft.replay(META, after, |index, data| entries.push((index, data.to_vec()))) {
+            self.findings.push(format!("entry {index} of the meta group cannot be read"));
+        }
+        entries
+    }
+
+    /// Opens the stream in a directory, and replays the WAL entries of `group` if one is given.
+    pub fn open_stream(&mut self, directory: PathBuf, group: Option<u32>) -> io::Result<()> {
+        self.stream = None;
+        let files = Overlay { disk: BlockFiles::read_only(directory, self.keys.clone()), new: MemoryBlocks::default() };
+        let (mut stream, report) =
+            Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
+        self.findings.extend(report.warnings);
+        let mut is_known = true;
+        let apply = |index, data: &[u8]| {
+            is_known &= entry::is_supported(data);
+            stream.apply(index, data, &mut Effects::default());
+        };
+        if let Some(Err(index)) = group.map(|group| self.raft.replay(group, report.applied, apply)) {
+            self.findings.push(format!("WAL entry {index} cannot be read; later messages are missing"));
+        }
+        self.stream = is_known.then_some(stream);
+        is_known.then_some(()).ok_or_else(|| io::Error::other("the WAL has an entry of an unknown format version"))
+    }
+
+    fn stream(&mut self) -> io::Result<&mut Stream<Overlay>> {
+        self.stream.as_mut().ok_or_else(|| io::Error::other("no stream is open"))
+    }
+
+    /// Runs a JSON query on the open stream.
+    pub fn query(&mut self, query: &str) -> io::Result<String> {
+        self.stream()?.query(query, 0).map_err(|error| io::Error::other(error.description))
+    }
+
+    /// Returns the sequence to continue from (0 at the end) and about `bytes` of messages in backup format.
+    pub fn archive(&mut self, from: u64, bytes: usize) -> io::Result<(u64, Vec<u8>)> {
+        let mut data = Vec::new();
+        let next = self.stream()?.archive(from, u64::MAX, bytes, &mut data);
+        Ok((next.map_err(|error| io::Error::other(error.description))?, data))
+    }
+}

@@ -1,0 +1,124 @@
+//! The Raft side of the worker loop: proposes entries, persists them and handles the resulting `Ready`.
+
+use std::sync::Arc;
+
+use natsfleet_streams::entry;
+use natsfleet_streams::raft::{CommittedEntry, Notice, Ready, Role, SnapshotEvent};
+use serde_json::json;
+
+use crate::exchange::events::{unavailable, Event};
+use crate::replication::status;
+use crate::storage::wal::{describe_corruption, META};
+use crate::streams::worker::StreamWorker;
+
+impl StreamWorker {
+    /// Writes all pending entries with one fsync and applies those that are committed.
+    pub(super) fn commit(&mut self) {
+        self.proposer.propose_all(&mut self.raft, &mut self.replicas);
+        self.run_maintenance();
+        let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
+        self.raft.tick(now_ns);
+        self.raft.take_early_packets(now_ns, &mut ready.packets);
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
+        // Send output that does not depend on the fsync first.
+        self.replicas.flush_outgoing(&self.exchange);
+        self.raft.ready(now_ns, &mut ready);
+        // Peers are waiting for acks of the entries just persisted.
+        self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
+        self.replicas.flush_outgoing(&self.exchange);
+        self.lifecycle.delete_removed_files(&self.raft);
+        if let Some(stamp) = self.stamp.take_if(|_| self.raft.fault().is_none()) {
+            // If this fails the old stamp stays, which at worst costs another rejoin.
+            let _renewed = stamp.renew();
+        }
+        let applied: usize = ready.committed.iter().map(|entry| entry.data.len()).sum();
+        self.handle_ready(&mut ready);
+        self.space.on_applied(&mut self.raft, &self.replicas, &mut self.checkpoints, applied as u64);
+        self.ready = ready;
+    }
+
+    fn handle_ready(&mut self, ready: &mut Ready) {
+        for snapshot in ready.snapshots.drain(..) {
+            match snapshot {
+                SnapshotEvent::ChunkRequested { group: META, to, number } => {
+                    self.meta.send_chunk(&mut self.raft, to, number)
+                }
+                SnapshotEvent::Aborted { group: META, to } => self.meta.drop_snapshot(to),
+                SnapshotEvent::ChunkReceived { group: META, index, number, last, data } => {
+                    self.meta.receive_chunk(&mut self.raft, (index, number), last, &data);
+                }
+                _ => self.snapshots.handle_event(&mut self.raft, &mut self.replicas, snapshot),
+            }
+        }
+        for CommittedEntry { group, index, term, data } in ready.committed.drain(..) {
+            if group == META {
+                let replaced = self.meta.on_committed(index, term);
+                self.events.fail_requests(replaced);
+                self.events.push([Event::MetaCommitted { index, data: data.to_vec() }]);
+                continue;
+            }
+            if !entry::is_supported(&data) {
+                self.state = super::State::Halted;
+                return self.events.report_incident(group, &json!({"what": "unknown_format", "index": index}));
+            }
+            self.replicas.apply(group, index, &data);
+            self.scrubber.on_applied(&self.raft, &mut self.replicas, group, data.len());
+            self.checkpoints.on_applied(&mut self.raft, &mut self.replicas, group, data.len());
+            if let Some(data) = Arc::into_inner(data) {
+                self.replicas.recycle_buffer(data);
+            }
+        }
+        for (group, role) in ready.roles.drain(..) {
+            self.handle_role_change(group, role);
+        }
+        for (_, request_id, index) in ready.reads.drain(..) {
+            self.events.respond(request_id, index.map(|_| "{}".into()).ok_or_else(unavailable));
+        }
+        self.checkpoints.enqueue(ready.needs_checkpoint.drain(..));
+        self.events.push(ready.members.drain(..).map(|change| {
+            let nodes = change.voters.iter().map(|peer| peer.node).collect();
+            Event::MembershipChanged { group: change.group, change_id: change.change_id, nodes }
+        }));
+        ready.notices.drain(..).for_each(|notice| self.handle_notice(&notice));
+    }
+
+    fn handle_notice(&mut self, notice: &Notice) {
+        match *notice {
+            Notice::WriteFailed(_) | Notice::Resumed => self.space.report_failure(&self.raft),
+            Notice::Recovered { group, last } => {
+                self.events.report_incident(group, &json!({"what": "recovered", "last": last}))
+            }
+            Notice::Diverged { group: META } => self.events.report_incident(META, &json!({"what": "diverged"})),
+            Notice::Diverged { group } => {
+                self.lifecycle.mark_diverged(group);
+                self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
+            }
+            Notice::Restarted { .. } => self.scrubber.restart_all(&self.replicas),
+            Notice::Quarantined { .. } => {
+                self.events.report_incident(
+                    META,
+                    &json!({"what": "quarantined", "reason": describe_corruption(notice), "path": "log/quarantine"}),
+                );
+            }
+            _ => self.events.push(describe_corruption(notice).map(Event::StorageWarning)),
+        }
+    }
+
+    pub(super) fn handle_role_change(&mut self, group: u32, role: Role) {
+        let is_leader = role == Role::Leader;
+        if group == META {
+            if !is_leader {
+                let request_ids = self.meta.take_pending_requests();
+                self.events.fail_requests(request_ids);
+            }
+        } else if self.replicas.contains(group) {
+            self.replicas.set_leader(group, is_leader);
+            self.scrubber.restart(&self.replicas, group);
+        } else {
+            // `open_stream` reports the role.
+            return;
+        }
+        let leader = status::leader(&self.raft, Some(role));
+        self.events.push([Event::Role { group, role, leader, term: self.raft.term(group) }]);
+    }
+}

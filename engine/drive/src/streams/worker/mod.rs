@@ -1,0 +1,311 @@
+//! The stream worker: the thread that owns the WAL, all streams and their consumers.
+//!
+//! Each iteration takes all pending input, builds one log entry per stream, writes and fsyncs the WAL once, applies
+//! committed entries, and passes the responses and deliveries to the forwarding thread as a batch. The next batch
+//! accumulates during the fsync.
+//!
+//! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
+
+mod commands;
+mod commit;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use natsfleet_core::stream_input;
+use natsfleet_streams::error_codes::ErrorCode;
+use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
+use natsfleet_streams::stream::{ApiError, InboundKind};
+
+use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::exchange::Exchange;
+use crate::maintenance::checkpoints::Checkpoints;
+use crate::maintenance::disk_space::DiskSpace;
+use crate::maintenance::scrub::Scrubber;
+use crate::replicas::proposer::Proposer;
+use crate::replicas::table::Replicas;
+use crate::replication::leader_transfer::LeaderTransfers;
+use crate::replication::membership::MembershipChanges;
+use crate::replication::meta::MetaGroup;
+use crate::replication::peers::Peers;
+use crate::replication::snapshot_transfer::SnapshotTransfers;
+use crate::storage::directories::StreamDirs;
+use crate::storage::reserve::{Reserve, DISK_FULL};
+use crate::storage::stamp::Stamp;
+use crate::storage::wal::{Raft, WalSize, META};
+use crate::storage::wal_files::WalDir;
+use crate::streams::config::NodeConfig;
+use crate::streams::lifecycle::Lifecycle;
+
+/// Retry interval for deferred work.
+const RETRY_NS: u64 = 500_000_000;
+
+/// The coordinator of the stream worker thread.
+pub(super) struct StreamWorker {
+    exchange: Arc<Exchange>,
+    clock: Clock,
+    events: Arc<EventQueue>,
+    raft: Raft,
+    /// Kept between iterations to reuse its buffers.
+    ready: Ready,
+    peers: Peers,
+    replicas: Replicas,
+    proposer: Proposer,
+    lifecycle: Lifecycle,
+    meta: MetaGroup,
+    snapshots: SnapshotTransfers,
+    membership: MembershipChanges,
+    transfers: LeaderTransfers,
+    space: DiskSpace,
+    checkpoints: Checkpoints,
+    scrubber: Scrubber,
+    /// Held until it is renewed after the first WAL write.
+    stamp: Option<Stamp>,
+    /// When `run_maintenance` next retries deferred work.
+    retry_due_ns: u64,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    Running,
+    /// The thread checkpoints all streams and exits.
+    Stopping,
+    /// An entry has an unknown format. The thread exits without further writes.
+    Halted,
+}
+
+impl StreamWorker {
+    /// Opens and recovers the node's WAL.
+    pub(super) fn open(
+        exchange: Arc<Exchange>,
+        clock: Clock,
+        events: Arc<EventQueue>,
+        node: &NodeConfig,
+    ) -> std::io::Result<Self> {
+        let dirs = StreamDirs::new(&node.directory, node.keys.clone());
+        dirs.check_versions()?;
+        let mut files = WalDir::open(&node.directory.join("log"), node.keys.clone())?;
+        let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
+        let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
+        let seed = natsfleet_core::hash::Rng::new(clock.wall_ns() as u64).next_u64();
+        let settings = RaftConfig {
+            sync_interval_ns: node.sync_interval.as_nanos() as u64,
+            segment_bytes: wal_size.segment_bytes,
+            ..RaftConfig::new(node.number, seed)
+        };
+        let opened = MultiRaft::open(files, settings, 0);
+        let (mut raft, recovered) = opened.map_err(|fault| std::io::Error::other(fault.to_string()))?;
+        let stamp = Stamp::new(&node.directory);
+        if stamp.is_copied() && raft.is_shared() {
+            raft.renew_identity(0);
+            events.warn("the store is a copy; its replicas rejoin their groups under new peer ids".into());
+        }
+        // If the WAL has no meta group membership, only the other nodes know it. A node that stopped while joining
+        // must join again.
+        let has_meta_group = recovered.iter().any(|recovered| recovered.group == META && !recovered.members.is_empty());
+        let recovered = recovered.iter().map(|recovered| recovered.group).filter(|group| *group != META).collect();
+        // Raft was opened at time zero, so the time spent on recovery must not count towards its timeouts.
+        let clock = clock.restarted();
+        let peers = Peers::new(node.system_account, node.raft_prefix.clone(), raft.peer_id().node);
+        Ok(Self {
+            raft,
+            ready: Ready::default(),
+            replicas: Replicas::new(clock, Arc::clone(&events)),
+            proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
+            lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
+            meta: MetaGroup::new(has_meta_group, clock, Arc::clone(&events)),
+            snapshots: SnapshotTransfers::new(dirs, clock, Arc::clone(&events)),
+            membership: MembershipChanges::default(),
+            transfers: LeaderTransfers::new(clock),
+            space: DiskSpace::new(clock, Arc::clone(&events)),
+            checkpoints: Checkpoints::new(&node.directory, wal_size, clock, Arc::clone(&events)),
+            scrubber: Scrubber::new(peers.clone(), clock, Arc::clone(&events)),
+            stamp: Some(stamp),
+            retry_due_ns: 0,
+            state: State::Running,
+            peers,
+            exchange,
+            clock,
+            events,
+        })
+    }
+
+    /// Returns the peer ID that this node uses in new groups.
+    pub(super) fn peer_id(&self) -> PeerId {
+        self.raft.peer_id()
+    }
+
+    /// Returns true if the meta group was recovered from the WAL.
+    pub(super) fn has_meta_group(&self) -> bool {
+        self.meta.awaits_state()
+    }
+
+    /// Returns the stream groups that have WAL entries or files on this node.
+    pub(super) fn local_groups(&self) -> std::io::Result<BTreeSet<u32>> {
+        self.lifecycle.local_groups()
+    }
+
+    /// Runs until stopped.
+    pub(super) fn run(&mut self) {
+        while self.state == State::Running {
+            let timeout = self.timeout();
+            self.run_once(timeout);
+        }
+        if self.state == State::Stopping {
+            self.close();
+        }
+    }
+
+    /// Runs one iteration, waiting up to `timeout` for input.
+    fn run_once(&mut self, timeout: Option<Duration>) {
+        let inbox = self.exchange.take(timeout);
+        self.replicas.read_clock();
+        if inbox.stop {
+            self.state = State::Stopping;
+        }
+        if inbox.was_overloaded() {
+            // Publishers can fill the next batch while this one is written.
+            self.exchange.wake_forwarder();
+        }
+        for messages in inbox.intake {
+            self.dispatch(&messages);
+            self.exchange.recycle(messages);
+        }
+        for command in inbox.commands {
+            self.execute(command);
+        }
+        self.replicas.tick();
+        // Deliver committed messages without waiting for the next fsync.
+        self.replicas.deliver(self.exchange.is_congested());
+        self.commit();
+        self.replicas.deliver(self.exchange.is_congested());
+        self.replicas.flush_outgoing(&self.exchange);
+    }
+
+    /// Returns how long the worker may sleep if no input arrives.
+    fn timeout(&mut self) -> Option<Duration> {
+        if self.replicas.has_work() || self.proposer.has_work(&self.raft) {
+            return Some(Duration::ZERO);
+        }
+        let deadline = self
+            .replicas
+            .next_due()
+            .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
+        let deadlines = self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns());
+        let deadlines =
+            deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(self.clock.elapsed_ns())));
+        deadline.into_iter().chain(deadlines).min()
+    }
+
+    fn dispatch(&mut self, messages: &[u8]) {
+        for (tag, batch) in stream_input::runs(messages) {
+            let group = tag >> stream_input::KIND_BITS;
+            match InboundKind::from_tag(tag) {
+                Some(InboundKind::Publish) => self.publish(group, batch),
+                Some(InboundKind::Packet) => {
+                    let now_ns = self.clock.elapsed_ns();
+                    for record in stream_input::records(batch) {
+                        match record.reply {
+                            [] => self.raft.step(record.payload, now_ns),
+                            sender => self.handle_scrub_message(sender, record.payload),
+                        }
+                    }
+                }
+                // The source sees the gap and asks for these messages again.
+                Some(InboundKind::Sourced)
+                    if self
+                        .check_publish(group, batch.len() as u64)
+                        .is_some_and(|error| error.is(ErrorCode::StoreFailed)) => {}
+                Some(kind) => self.replicas.handle_inbound(kind, tag, batch),
+                None => {}
+            }
+        }
+    }
+
+    fn publish(&mut self, group: u32, batch: &[u8]) {
+        if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
+            return self.replicas.reject_publishes(group, batch, &rejection);
+        }
+        let is_entry_full = self.replicas.publish(group, batch);
+        if is_entry_full {
+            self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        }
+    }
+
+    fn handle_scrub_message(&mut self, sender: &[u8], message: &[u8]) {
+        let reason = "its content is damaged or differs from that of the other replicas";
+        for group in self.scrubber.handle_message(&self.raft, &mut self.replicas, sender, message) {
+            if self.replicas.damaged().contains(&group)
+                && self.lifecycle.rebuild(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, reason)
+            {
+                self.replicas.clear_damaged(group);
+            }
+        }
+    }
+
+    /// Returns an error if the stream cannot accept `bytes` of messages now.
+    fn check_publish(&mut self, group: u32, bytes: u64) -> Option<ApiError> {
+        let replica = self.replicas.get(group).filter(|replica| replica.is_leader())?;
+        // The remaining WAL space is reserved for acks and for operations that free space.
+        let space_error = self.raft.space_error().filter(|_| !replica.is_in_memory()).map(ToString::to_string);
+        let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
+        let rejection =
+            self.replicas.quotas().check(replica.stream().setup().account, replica.stream().config().storage, bytes);
+        if rejection.is_some() || replica.is_in_memory() {
+            return rejection;
+        }
+        let has_space = self.space.admit(&mut self.raft, &self.replicas, &mut self.checkpoints, bytes);
+        let lacks_quorum = self.raft.lacks_disk_space(group, self.clock.elapsed_ns());
+        if !has_space && !lacks_quorum && !self.transfers.is_transferring(group) {
+            self.transfers.start(&self.raft, &mut self.replicas, group, 0);
+        }
+        fault
+            .or_else(|| (!has_space || lacks_quorum).then(|| DISK_FULL.into()))
+            .map(|reason| ApiError::new(ErrorCode::StoreFailed, reason))
+    }
+
+    /// Returns when `run_maintenance` next has work.
+    fn maintenance_due_ns(&self) -> Option<u64> {
+        let has_deferred =
+            self.membership.has_pending() || !self.replicas.damaged().is_empty() || self.lifecycle.has_diverged();
+        let due = has_deferred.then_some(self.retry_due_ns).into_iter().chain(self.snapshots.due_ns());
+        due.chain(self.scrubber.due_ns())
+            .chain(self.transfers.due_ns())
+            .chain(self.space.due_ns())
+            .chain(self.checkpoints.due_ns())
+            .min()
+    }
+
+    /// Runs deferred and background work.
+    fn run_maintenance(&mut self) {
+        let now_ns = self.clock.elapsed_ns();
+        if now_ns >= self.retry_due_ns {
+            self.retry_due_ns = now_ns + RETRY_NS;
+            self.membership.retry(&mut self.raft, self.clock.elapsed_ns());
+            self.scrubber.request_rebuilds(&self.raft, &mut self.replicas, &mut self.transfers);
+            self.lifecycle.rebuild_diverged(&mut self.raft, &mut self.replicas, &mut self.snapshots);
+        }
+        self.transfers.advance(&mut self.raft, &mut self.replicas, now_ns);
+        self.snapshots.start_queued(&mut self.raft, &mut self.replicas);
+        self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
+        let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
+        self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
+    }
+
+    fn close(&mut self) {
+        self.replicas.cancel_pull_requests();
+        self.replicas.flush_outgoing(&self.exchange);
+        let logged = self.replicas.iter().filter(|(_, replica)| !replica.is_in_memory());
+        let group_ids: Vec<u32> = logged.map(|(group, _)| group).collect();
+        for group in group_ids {
+            self.checkpoints.checkpoint_fully(&mut self.raft, &mut self.replicas, group);
+        }
+        self.commit();
+        self.raft.close(self.clock.elapsed_ns());
+    }
+}
