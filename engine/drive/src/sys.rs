@@ -274,11 +274,21 @@ fn socket_address(address: &libc::sockaddr_storage) -> SocketAddr {
 }
 
 /// Returns cryptographically secure random bytes.
-pub fn random_bytes<const N: usize>() -> [u8; N] {
+pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
-    // SAFETY: the kernel writes at most N bytes into an array of N; up to 256 bytes it never writes fewer.
-    unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), N, 0) };
-    bytes
+    // `read_exact` retries after a signal and after a short read.
+    io::Read::read_exact(&mut GetRandom, &mut bytes)?;
+    Ok(bytes)
+}
+
+struct GetRandom;
+
+impl io::Read for GetRandom {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        // SAFETY: the kernel writes at most `into.len()` bytes into a slice of that length.
+        let count = unsafe { libc::getrandom(into.as_mut_ptr().cast(), into.len(), 0) };
+        usize::try_from(count).map_err(|_| io::Error::last_os_error())
+    }
 }
 
 /// The time slice requested from the scheduler.

@@ -357,23 +357,21 @@ impl Engine {
     }
 
     /// Starts accepting from a listening socket. Each client gets an INFO built from the two halves of `info` around
-    /// its ID, address and nonce. `initial_handover` applies until its CONNECT.
+    /// its ID, address and nonce. `initial_handover` applies until its CONNECT. Raises OSError if epoll rejects it.
     fn add_listener(
         &self,
+        py: Python<'_>,
         fd: RawFd,
         number: u32,
         initial_handover: HandoverArgs,
         info: (Vec<u8>, Vec<u8>),
         nonce: bool,
-    ) {
+    ) -> PyResult<()> {
         // SAFETY: the caller transfers ownership of the descriptor.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         let config =
             ListenerConfig { number, initial_admission: initial_handover.into(), info: [info.0, info.1], nonce };
-        self.forwarder.submit(move |event_loop| {
-            // Fails only if epoll is out of memory, from which the process cannot recover.
-            let _ = event_loop.add_listener(fd, config);
-        });
+        Ok(self.query(py, move |event_loop| event_loop.add_listener(fd, config))??)
     }
 
     /// Replaces a listener's configuration.

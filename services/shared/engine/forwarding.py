@@ -1,7 +1,7 @@
 """The control plane's interface to the forwarding engine.
 
-`totals`, `has_interest` and `set_permissions` block briefly, until the forwarding thread finishes its current batch.
-Other commands return immediately. Monitoring queries are in `views`.
+`totals`, `has_interest`, `set_permissions` and `add_listener` block briefly, until the forwarding thread finishes its
+current batch. Other commands return immediately. Monitoring queries are in `views`.
 """
 
 from __future__ import annotations
@@ -219,7 +219,10 @@ class ForwardingEngine(EngineControl):
         self._engine.resume_peer(cid)
 
     def add_listener(self, fd: int, listener: EngineListener) -> None:
-        """Pass ownership of a listening socket to the engine, which then accepts from it."""
+        """Pass ownership of a listening socket to the engine, which then accepts from it.
+
+        If epoll rejects the socket, close it and raise OSError.
+        """
         self._engine.add_listener(
             fd, listener.number, listener.initial_handover.as_mapping(), listener.info, listener.nonce
         )

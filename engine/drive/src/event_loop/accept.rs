@@ -1,7 +1,10 @@
 //! Accepting connections on the forwarding thread.
 
 use std::io;
+use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
+
+use natsfleet_core::errors::CloseReason;
 
 use crate::event_loop::EventLoop;
 use crate::net::input_blocks::Input;
@@ -48,13 +51,8 @@ impl EventLoop {
             let Some(listener) = self.listeners.get(at) else { return };
             match accept(listener.fd.as_raw_fd()) {
                 Ok((connection, peer)) => {
-                    let (admission, accept_info, info) =
-                        listener.config.prepare_connection(self.shared.next_cid(), peer);
-                    let cid = admission.cid;
-                    set_no_delay(connection.as_raw_fd());
-                    let slot = self.engine.open_accepted(admission, accept_info, &info, self.now_ns);
-                    self.register_socket(slot, Socket::new(connection, cid, None, Vec::new()));
-                    self.flush(slot, Input::NONE);
+                    let nonce = listener.config.new_nonce();
+                    self.open_accepted(at, connection, peer, nonce);
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error)
@@ -72,10 +70,64 @@ impl EventLoop {
         }
     }
 
+    /// Sends INFO to a new connection. Without a random nonce a signature could be replayed, so the connection is closed
+    /// instead and its close event gives the cause.
+    fn open_accepted(&mut self, at: usize, connection: OwnedFd, peer: SocketAddr, nonce: io::Result<String>) {
+        let Some(listener) = self.listeners.get(at) else { return };
+        let cid = self.shared.next_cid();
+        let (admission, accept_info, info) =
+            listener.config.prepare_connection(cid, peer, nonce.as_deref().unwrap_or_default());
+        set_no_delay(connection.as_raw_fd());
+        let slot = self.engine.open_accepted(admission, accept_info, &info, self.now_ns);
+        if let Err(error) = nonce {
+            let detail = format!("cannot generate a nonce: getrandom failed: {error}");
+            return self.connection_lost(slot, CloseReason::WriteError, &detail);
+        }
+        self.register_socket(slot, Socket::new(connection, cid, None, Vec::new()));
+        self.flush(slot, Input::NONE);
+    }
+
     pub(super) fn set_accept_paused(&mut self, paused: bool) {
         self.accept_paused_until = paused.then_some(self.now_ns + ACCEPT_BACKOFF_NS);
         for (at, listener) in self.listeners.iter().enumerate() {
             let _ = self.poll.modify(listener.fd.as_raw_fd(), LISTENER_TOKEN_BASE + at as u64, !paused, false);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::net::TcpListener;
+    use std::os::unix::net::UnixStream;
+    use std::sync::Arc;
+
+    use natsfleet_core::conn::Admission;
+    use natsfleet_core::engine::{Engine, Settings};
+    use natsfleet_core::event::Event;
+
+    use super::*;
+    use crate::event_loop::shared::Shared;
+
+    #[test]
+    fn connection_without_random_nonce_is_closed_and_reported() {
+        let shared = Arc::new(Shared::new().unwrap());
+        let mut event_loop = EventLoop::new(Engine::new(Settings::default(), 1), shared, 0).unwrap();
+        event_loop.engine().install_account(0, None);
+        let initial_admission = Admission { auth_timeout_ns: Some(0), ..Admission::default() };
+        let config = ListenerConfig { number: 0, initial_admission, info: Default::default(), nonce: true };
+        assert_ne!(config.new_nonce().unwrap(), config.new_nonce().unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        event_loop.add_listener(listener.into(), config).unwrap();
+        let (mut client, ours) = UnixStream::pair().unwrap();
+
+        event_loop.open_accepted(0, ours.into(), address, Err(io::Error::from_raw_os_error(libc::ENOSYS)));
+        event_loop.flush_all(Input::NONE);
+
+        assert_eq!(client.read(&mut [0; 1]).unwrap(), 0, "the client got an INFO");
+        let event = event_loop.engine().events().pop();
+        assert!(matches!(event, Some(Event::Closed { detail, .. }) if detail.contains("getrandom")));
+        assert_eq!(event_loop.engine().totals().conns, 0);
     }
 }

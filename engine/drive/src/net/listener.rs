@@ -3,6 +3,7 @@
 //! They serve connections that need no TLS or WebSocket handshake. The control plane supplies the INFO template and the
 //! initial permissions in a `ListenerConfig`.
 
+use std::io;
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -33,10 +34,23 @@ pub(crate) struct Listener {
 }
 
 impl ListenerConfig {
+    /// Returns a random nonce, or an empty one if this listener sends none.
+    pub(crate) fn new_nonce(&self) -> io::Result<String> {
+        if self.nonce {
+            random_bytes().map(encode_nonce)
+        } else {
+            Ok(String::new())
+        }
+    }
+
     /// Builds the settings, accept metadata and INFO line for a connection from `peer`.
-    pub(crate) fn prepare_connection(&self, cid: u64, peer: SocketAddr) -> (Admission, AcceptInfo, Vec<u8>) {
+    pub(crate) fn prepare_connection(
+        &self,
+        cid: u64,
+        peer: SocketAddr,
+        nonce: &str,
+    ) -> (Admission, AcceptInfo, Vec<u8>) {
         let ip = peer.ip().to_canonical().to_string();
-        let nonce = if self.nonce { encode_nonce(random_bytes::<NONCE_BYTES>()) } else { String::new() };
         let [head, rest] = &self.info;
         let mut info = Vec::with_capacity(head.len() + rest.len() + 96);
         info.extend_from_slice(head);
@@ -55,7 +69,7 @@ impl ListenerConfig {
             listener: self.number,
             ip: ip.into(),
             port: peer.port(),
-            nonce: nonce.into_bytes().into(),
+            nonce: nonce.as_bytes().into(),
             at_ns,
         };
         (Admission { cid, ..self.initial_admission.clone() }, accept_info, info)
