@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use natsfleet_profile::Session;
+use natsfleet_profile::{thread_name, Session};
 
 /// Serializes the tests, because only one session can be open.
 static SESSION_LOCK: Mutex<()> = Mutex::new(());
@@ -47,15 +47,23 @@ fn time_in(session: &Session, function: &str) -> Option<u64> {
 fn busy_thread_is_sampled() {
     let _guard = SESSION_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let stop = Arc::new(AtomicBool::new(false));
-    let busy = thread::spawn({
-        let stop = stop.clone();
-        move || busy_loop(&stop)
-    });
+    let busy = thread::Builder::new()
+        .name("busy".into())
+        .spawn({
+            let stop = stop.clone();
+            move || busy_loop(&stop)
+        })
+        .unwrap();
     // SAFETY: no hook is passed.
     let mut session = unsafe { Session::start(None) }.unwrap().unwrap();
     // SAFETY: as above.
     assert!(unsafe { Session::start(None) }.unwrap().is_none(), "a second session must be rejected");
-    while session.collect().unwrap() < 5 {
+    // The collecting thread is sampled too, and may get more CPU time than the busy one.
+    let busy_samples = |session: &Session| -> u64 {
+        session.samples().filter(|(sample, ..)| thread_name(sample.thread) == "busy").map(|(_, count, _)| count).sum()
+    };
+    while busy_samples(&session) < 5 {
+        session.collect().unwrap();
         thread::yield_now();
     }
     assert!(time_in(&session, "busy_loop").unwrap() >= 20_000_000);

@@ -12,7 +12,8 @@ use proptest::prelude::*;
 
 const SEED: u64 = 99;
 const CONNS: u64 = 4;
-const DEADLINE: Duration = Duration::from_secs(10);
+/// Only ends a test that hangs.
+const DEADLINE: Duration = Duration::from_secs(300);
 
 fn admission(cid: u64, options: ConnectOptions) -> Admission {
     let first_pong_info = b"INFO {\"late\":true}\r\n".as_slice().into();
@@ -101,8 +102,9 @@ struct Peer {
     seen: Vec<u8>,
 }
 
-fn threaded(steps: &[Step], bits: &[u8], want: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    let forwarder = Forwarder::start(Settings::default(), SEED, 1).unwrap();
+fn threaded(steps: &[Step], bits: &[u8]) -> Vec<Vec<u8>> {
+    let settings = Settings { write_deadline_ns: DEADLINE.as_nanos() as u64, ..Settings::default() };
+    let forwarder = Forwarder::start(settings, SEED, 1).unwrap();
     forwarder.submit(|event_loop| event_loop.engine().install_account(0, None));
     let mut peers = Vec::new();
     for cid in 1..=CONNS {
@@ -115,8 +117,10 @@ fn threaded(steps: &[Step], bits: &[u8], want: &[Vec<u8>]) -> Vec<Vec<u8>> {
         peers.push(Peer { stream: ours, seen: Vec::new() });
     }
     for (cid, bytes, chunk) in steps {
-        let peer = &mut peers[*cid as usize - 1];
         for chunk in bytes.chunks(*chunk) {
+            // Output behind a full socket would be lost when the close timeout expires.
+            peers.iter_mut().for_each(read_all);
+            let peer = &mut peers[*cid as usize - 1];
             if peer.stream.write_all(chunk).is_err() {
                 break;
             }
@@ -127,11 +131,17 @@ fn threaded(steps: &[Step], bits: &[u8], want: &[Vec<u8>]) -> Vec<Vec<u8>> {
         }
     }
     let deadline = Instant::now() + DEADLINE;
-    for (peer, want) in peers.iter_mut().zip(want) {
-        while peer.seen.len() < want.len() && Instant::now() < deadline {
-            read_all(peer);
+    loop {
+        let is_flushed = forwarder.call(|event_loop| {
+            let engine = event_loop.engine();
+            // Slots are numbered from zero, and a closed connection keeps its slot until its output is written.
+            (0..CONNS as u32).all(|slot| engine.conn(slot).is_none_or(|conn| conn.pending() == 0))
+        });
+        peers.iter_mut().for_each(read_all);
+        if is_flushed.unwrap() {
+            break;
         }
-        read_all(peer);
+        assert!(Instant::now() < deadline, "output stays unwritten");
     }
     peers.into_iter().map(|peer| peer.seen).collect()
 }
@@ -180,7 +190,7 @@ proptest! {
     #[test]
     fn drivers_produce_identical_output(steps in steps(), bits in prop::collection::vec(0u8..32, CONNS as usize)) {
         let manual = run_manual(&steps, &bits);
-        let thread = threaded(&steps, &bits, &manual);
+        let thread = threaded(&steps, &bits);
         for (cid, (manual, thread)) in manual.iter().zip(&thread).enumerate() {
             prop_assert_eq!(String::from_utf8_lossy(manual), String::from_utf8_lossy(thread), "connection {}", cid + 1);
         }

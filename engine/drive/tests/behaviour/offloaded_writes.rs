@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
+use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,11 @@ use natsfleet_drive::Forwarder;
 
 const PAIRS: u64 = 6;
 const BYTES: usize = 24 << 20;
-const DEADLINE: Duration = Duration::from_secs(60);
+const PENDING_MAX: usize = 8 << 20;
+/// How far a publisher may be ahead of a subscriber that reads, so that a descheduled one is never a slow consumer.
+const WINDOW_BYTES: usize = PENDING_MAX / 2;
+/// Only ends a test that hangs.
+const DEADLINE: Duration = Duration::from_secs(300);
 
 fn adopt(forwarder: &Forwarder, cid: u64) -> UnixStream {
     let (ours, theirs) = UnixStream::pair().unwrap();
@@ -20,7 +25,7 @@ fn adopt(forwarder: &Forwarder, cid: u64) -> UnixStream {
     ours.set_write_timeout(Some(DEADLINE)).unwrap();
     let options = ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: true };
     let admission = Admission { cid, options, ..Admission::default() };
-    forwarder.submit(move |run| run.adopt(theirs.into(), None, admission, b"", Vec::new()));
+    forwarder.submit(move |event_loop| event_loop.adopt(theirs.into(), None, admission, b"", Vec::new()));
     ours
 }
 
@@ -62,7 +67,7 @@ enum Reader {
     Stalled,
 }
 
-fn receive(mut stream: UnixStream, reader: Reader, expected: &[u8]) {
+fn receive(mut stream: UnixStream, reader: Reader, expected: &[u8], progress: &mpsc::Sender<usize>) {
     let chunk = if matches!(reader, Reader::SmallReads) { 3000 } else { 1 << 20 };
     let goal = if matches!(reader, Reader::Disconnects) { expected.len() / 3 } else { expected.len() };
     let (mut buffer, mut at) = (vec![0; chunk], 0);
@@ -71,13 +76,16 @@ fn receive(mut stream: UnixStream, reader: Reader, expected: &[u8]) {
         assert!(count > 0, "{reader:?} was disconnected after {at} bytes");
         assert!(expected[at..].starts_with(&buffer[..count]), "{reader:?}: bytes differ after {at}");
         at += count;
+        // The publisher may have finished.
+        let _ = progress.send(at);
     }
 }
 
-fn run(writers: usize) {
-    let settings = Settings { pending_max: 8 << 20, ..Settings::default() };
-    let forwarder = Forwarder::start(settings, 7, writers).unwrap();
-    forwarder.submit(|run| run.engine().install_account(0, None));
+fn run(io_threads: usize) {
+    let settings =
+        Settings { pending_max: PENDING_MAX, write_deadline_ns: DEADLINE.as_nanos() as u64, ..Settings::default() };
+    let forwarder = Forwarder::start(settings, 7, io_threads).unwrap();
+    forwarder.submit(|event_loop| event_loop.engine().install_account(0, None));
     let mut threads = Vec::new();
     let mut held = Vec::new();
     for pair in 0..PAIRS {
@@ -89,13 +97,21 @@ fn run(writers: usize) {
         let mut pong = [0; 6];
         receiver.read_exact(&mut pong).unwrap();
         let mut sender = adopt(&forwarder, 200 + pair);
+        let (progress, received) = mpsc::channel();
         if matches!(reader, Reader::Stalled) {
             held.push(receiver);
+            drop(progress);
         } else {
-            threads.push(thread::spawn(move || receive(receiver, reader, &expected)));
+            threads.push(thread::spawn(move || receive(receiver, reader, &expected, &progress)));
         }
         threads.push(thread::spawn(move || {
+            let (mut written, mut read) = (0, 0);
             for chunk in sent.chunks(100_000) {
+                written += chunk.len();
+                while written > read + WINDOW_BYTES {
+                    // A stalled or disconnected subscriber sets no limit.
+                    read = received.recv().unwrap_or(written);
+                }
                 sender.write_all(chunk).unwrap();
             }
             sender.write_all(b"PING\r\n").unwrap();
@@ -108,7 +124,7 @@ fn run(writers: usize) {
     let deadline = Instant::now() + DEADLINE;
     loop {
         // Wait until all connections have closed. Exactly one was a slow consumer.
-        let totals = forwarder.call(|run| run.engine().totals()).unwrap();
+        let totals = forwarder.call(|event_loop| event_loop.engine().totals()).unwrap();
         if totals.conns == 0 {
             assert_eq!(totals.slow_consumers, 1);
             assert_eq!(totals.backlog_bytes, 0);
