@@ -54,8 +54,8 @@ pub(crate) struct Limits {
     trace_headers: bool,
     trace_body_max: usize,
     no_stall: bool,
-    remember_routes: bool,
-    report_details: bool,
+    match_cache: bool,
+    debug_events: bool,
     conns_max: u64,
     routes: bool,
     gateways: bool,
@@ -63,26 +63,26 @@ pub(crate) struct Limits {
 }
 
 impl From<Limits> for Settings {
-    fn from(l: Limits) -> Self {
+    fn from(limits: Limits) -> Self {
         Self {
-            control_line_max: l.control_line_max,
-            pending_max: l.pending_max,
-            pending_total_max: l.pending_total_max,
-            write_deadline_ns: l.write_deadline_ns,
-            write_deadline: l.write_deadline.into(),
-            write_retry: l.write_retry,
-            ping_max: l.ping_max,
-            sub_tokens_max: l.sub_tokens_max,
-            trace: l.trace,
-            trace_headers: l.trace_headers,
-            trace_body_max: l.trace_body_max,
-            no_stall: l.no_stall,
-            match_cache: l.remember_routes,
-            debug_events: l.report_details,
-            conns_max: l.conns_max,
-            routes: l.routes,
-            gateways: l.gateways,
-            siblings: l.siblings,
+            control_line_max: limits.control_line_max,
+            pending_max: limits.pending_max,
+            pending_total_max: limits.pending_total_max,
+            write_deadline_ns: limits.write_deadline_ns,
+            write_deadline: limits.write_deadline.into(),
+            write_retry: limits.write_retry,
+            ping_max: limits.ping_max,
+            sub_tokens_max: limits.sub_tokens_max,
+            trace: limits.trace,
+            trace_headers: limits.trace_headers,
+            trace_body_max: limits.trace_body_max,
+            no_stall: limits.no_stall,
+            match_cache: limits.match_cache,
+            debug_events: limits.debug_events,
+            conns_max: limits.conns_max,
+            routes: limits.routes,
+            gateways: limits.gateways,
+            siblings: limits.siblings,
         }
     }
 }
@@ -106,7 +106,7 @@ impl<'py> FromPyObject<'_, 'py> for KindName {
 pub(crate) struct HandoverArgs {
     cid: u64,
     account: u32,
-    permit: Option<Py<CompiledPermissions>>,
+    permissions: Option<Py<CompiledPermissions>>,
     verbose: bool,
     pedantic: bool,
     echo: bool,
@@ -115,17 +115,17 @@ pub(crate) struct HandoverArgs {
     payload_max: u64,
     subs_max: u32,
     ping_interval_ns: u64,
-    watch: TimeoutParts,
+    timeouts: TimeoutParts,
     first_pong_info: Vec<u8>,
-    about: Vec<u8>,
+    metadata: Vec<u8>,
     client_info: Option<ClientInfo>,
     system: bool,
     kind: KindName,
     pool_slot: Option<u32>,
     one_account: bool,
-    connect_within_ns: Option<u64>,
-    silent_ok: bool,
-    open_rule: Option<NoAuthRuleParts>,
+    auth_timeout_ns: Option<u64>,
+    connect_optional: bool,
+    no_auth_rule: Option<NoAuthRuleParts>,
     leaf: (Vec<u8>, bool),
     origins: (bool, bool, bool),
     peer_hash: Vec<u8>,
@@ -147,8 +147,8 @@ struct NoAuthRuleParts(Vec<u8>, Vec<u8>, Vec<u8>, bool);
 
 impl From<NoAuthRuleParts> for NoAuthRule {
     fn from(parts: NoAuthRuleParts) -> Self {
-        let NoAuthRuleParts(before, after, about, headers) = parts;
-        Self { info: [before, after], metadata: about, headers }
+        let NoAuthRuleParts(before, after, metadata, headers) = parts;
+        Self { info: [before, after], metadata, headers }
     }
 }
 
@@ -164,45 +164,45 @@ impl From<TimeoutParts> for TimeoutOverrides {
 }
 
 impl From<HandoverArgs> for Admission {
-    fn from(d: HandoverArgs) -> Self {
+    fn from(handover: HandoverArgs) -> Self {
         Self {
-            cid: d.cid,
-            account: d.account,
-            permissions: d.permit.map(|p| Arc::clone(&p.get().0)),
+            cid: handover.cid,
+            account: handover.account,
+            permissions: handover.permissions.map(|p| Arc::clone(&p.get().0)),
             options: ConnectOptions {
-                verbose: d.verbose,
-                pedantic: d.pedantic,
-                echo: d.echo,
-                headers: d.headers,
-                no_responders: d.no_responders,
+                verbose: handover.verbose,
+                pedantic: handover.pedantic,
+                echo: handover.echo,
+                headers: handover.headers,
+                no_responders: handover.no_responders,
             },
-            payload_max: d.payload_max,
-            subs_max: d.subs_max,
-            ping_interval_ns: d.ping_interval_ns,
-            timeouts: d.watch.into(),
-            first_pong_info: d.first_pong_info.into(),
-            metadata: d.about.into(),
-            client_info: client_info(d.client_info),
-            system: d.system,
-            kind: d.kind.0,
-            route_accounts: if d.one_account {
+            payload_max: handover.payload_max,
+            subs_max: handover.subs_max,
+            ping_interval_ns: handover.ping_interval_ns,
+            timeouts: handover.timeouts.into(),
+            first_pong_info: handover.first_pong_info.into(),
+            metadata: handover.metadata.into(),
+            client_info: client_info(handover.client_info),
+            system: handover.system,
+            kind: handover.kind.0,
+            route_accounts: if handover.one_account {
                 RouteAccounts::Pinned
             } else {
-                d.pool_slot.map_or(RouteAccounts::All, RouteAccounts::Pooled)
+                handover.pool_slot.map_or(RouteAccounts::All, RouteAccounts::Pooled)
             },
-            auth_timeout_ns: d.connect_within_ns,
-            connect_optional: d.silent_ok,
-            no_auth_rule: d.open_rule.map(|config| Arc::new(config.into())),
-            leaf: LeafnodeInfo { cluster: d.leaf.0.into(), isolated: d.leaf.1 },
+            auth_timeout_ns: handover.auth_timeout_ns,
+            connect_optional: handover.connect_optional,
+            no_auth_rule: handover.no_auth_rule.map(|config| Arc::new(config.into())),
+            leaf: LeafnodeInfo { cluster: handover.leaf.0.into(), isolated: handover.leaf.1 },
             origin_support: OriginSupport {
-                clustered: d.origins.0,
-                on_unsubscribe: d.origins.1,
-                unclustered: d.origins.2,
+                clustered: handover.origins.0,
+                on_unsubscribe: handover.origins.1,
+                unclustered: handover.origins.2,
             },
-            peer_hash: d.peer_hash.into(),
-            interest_only: d.interest_only,
-            jetstream: d.jetstream,
-            natsfleet: d.natsfleet,
+            peer_hash: handover.peer_hash.into(),
+            interest_only: handover.interest_only,
+            jetstream: handover.jetstream,
+            natsfleet: handover.natsfleet,
         }
     }
 }
@@ -351,7 +351,7 @@ impl Engine {
         self.forwarder.next_cid()
     }
 
-    /// Skips client ids.
+    /// Skips client IDs.
     fn skip_cids(&self, count: u64) {
         self.forwarder.skip_cids(count);
     }
@@ -470,7 +470,7 @@ impl Engine {
         self.forwarder.submit(move |event_loop| event_loop.engine().set_client_info(cid, info));
     }
 
-    /// Adds an internal subscription. Messages arrive as `deliver` events with `tag`.
+    /// Adds an internal subscription. Messages arrive as `Delivery` events with `tag`.
     #[pyo3(signature = (account, subject, tag, queue=None))]
     fn subscribe(&self, account: u32, subject: Vec<u8>, tag: u64, queue: Option<Vec<u8>>) {
         self.forwarder.submit(move |event_loop| {

@@ -1,4 +1,4 @@
-//! Converts events to tuples whose first element is the event name.
+//! Converts events to tuples whose first element is the name of a class in `services/shared/engine/events.py`.
 
 use natsfleet_core::conn::{AcceptInfo, Traffic};
 use natsfleet_core::event::{Direction, Event, TraceStep, Violation};
@@ -27,16 +27,17 @@ pub fn accept_tuple<'py>(py: Python<'py>, accept_info: &AcceptInfo) -> AcceptTup
     )
 }
 
-/// `("eg", account, cid, subject, queue)`, `("se", account, to)` or `("si", account, from, to)`
 fn traced_step<'py>(py: Python<'py>, step: &TraceStep) -> PyResult<Bound<'py, PyAny>> {
     let bytes = |b: &[u8]| PyBytes::new(py, b);
     let tuple = match step {
         TraceStep::Egress { cid, account, subject, queue } => {
-            ("eg", account, cid, bytes(subject), bytes(queue)).into_pyobject(py)?.into_any()
+            ("EgressStep", account, cid, bytes(subject), bytes(queue)).into_pyobject(py)?.into_any()
         }
-        TraceStep::StreamExport { account, to } => ("se", account, bytes(to)).into_pyobject(py)?.into_any(),
+        TraceStep::StreamExport { account, to } => {
+            ("StreamExportStep", account, bytes(to)).into_pyobject(py)?.into_any()
+        }
         TraceStep::ServiceImport { account, from, to } => {
-            ("si", account, bytes(from), bytes(to)).into_pyobject(py)?.into_any()
+            ("ServiceImportStep", account, bytes(from), bytes(to)).into_pyobject(py)?.into_any()
         }
     };
     Ok(tuple)
@@ -46,15 +47,17 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
     let bytes = |b: &[u8]| PyBytes::new(py, b);
     let tuple = match event {
         Event::Connect { cid, json, accept_info } => {
-            ("connect", cid, bytes(&json), accept_info.map(|a| accept_tuple(py, &a))).into_pyobject(py)?.into_any()
+            ("ConnectReceived", cid, bytes(&json), accept_info.map(|a| accept_tuple(py, &a)))
+                .into_pyobject(py)?
+                .into_any()
         }
-        Event::Admitted { cid, account } => ("admitted", cid, account).into_pyobject(py)?.into_any(),
+        Event::Admitted { cid, account } => ("ClientAdmitted", cid, account).into_pyobject(py)?.into_any(),
         Event::Accepted { cid, accept_info } => {
-            ("arrived", cid, accept_tuple(py, &accept_info)).into_pyobject(py)?.into_any()
+            ("ConnectionAccepted", cid, accept_tuple(py, &accept_info)).into_pyobject(py)?.into_any()
         }
-        Event::PeerInfo { cid, json } => ("peer", cid, bytes(&json)).into_pyobject(py)?.into_any(),
-        Event::PeerError { cid, text } => ("peer_error", cid, bytes(&text)).into_pyobject(py)?.into_any(),
-        Event::Info { cid, json } => ("info", cid, bytes(&json)).into_pyobject(py)?.into_any(),
+        Event::PeerInfo { cid, json } => ("PeerInfoReceived", cid, bytes(&json)).into_pyobject(py)?.into_any(),
+        Event::PeerError { cid, text } => ("PeerErrorReceived", cid, bytes(&text)).into_pyobject(py)?.into_any(),
+        Event::Info { cid, json } => ("ClientInfoReceived", cid, bytes(&json)).into_pyobject(py)?.into_any(),
         Event::Closed {
             cid,
             account,
@@ -73,13 +76,13 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
         } => {
             let accept_info = accept_info.map(|a| accept_tuple(py, &a));
             let sub_views = sub_views.iter().map(|view| views::sub(py, view)).collect::<PyResult<Vec<_>>>()?;
-            let last = (traffic_tuple(&traffic), stalls, subs, pending, opened_ns, last_in_ns, rtt_ns);
-            ("closed", cid, account, reason.code(), &*detail, last, sub_views, bytes(&metadata), accept_info)
+            let stats = (traffic_tuple(&traffic), stalls, subs, pending, opened_ns, last_in_ns, rtt_ns);
+            ("ConnectionClosed", cid, account, reason.code(), &*detail, stats, sub_views, bytes(&metadata), accept_info)
                 .into_pyobject(py)?
                 .into_any()
         }
         Event::Deliver { tag, account, from, subject, reply, header_bytes, body } => {
-            ("deliver", tag, account, from, bytes(&subject), bytes(&reply), header_bytes, bytes(&body))
+            ("Delivery", tag, account, from, bytes(&subject), bytes(&reply), header_bytes, bytes(&body))
                 .into_pyobject(py)?
                 .into_any()
         }
@@ -93,11 +96,13 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
             bytes: size,
             gzip,
             steps,
-            omitted: unnamed,
+            omitted,
         } => {
             let steps = steps.iter().map(|step| traced_step(py, step)).collect::<PyResult<Vec<_>>>()?;
             let subjects = (bytes(&destination), bytes(&subject), bytes(&mapped));
-            ("traced", cid, account, subjects, bytes(&header), size, gzip, steps, unnamed).into_pyobject(py)?.into_any()
+            ("MessageTraced", cid, account, subjects, bytes(&header), size, gzip, steps, omitted)
+                .into_pyobject(py)?
+                .into_any()
         }
         Event::Violation { cid, kind, subject, queue, sid } => {
             let kind = match kind {
@@ -105,10 +110,14 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
                 Violation::Reply => "reply",
                 Violation::Subscribe => "subscribe",
             };
-            ("violation", cid, kind, bytes(&subject), bytes(&queue), bytes(&sid)).into_pyobject(py)?.into_any()
+            ("PermissionViolation", cid, kind, bytes(&subject), bytes(&queue), bytes(&sid))
+                .into_pyobject(py)?
+                .into_any()
         }
-        Event::AutoUnsubscribed { cid, sid, max } => ("spent", cid, bytes(&sid), max).into_pyobject(py)?.into_any(),
-        Event::ServiceLatency { account, outcome, sample: timed, elapsed_ns: duration_ns, responder } => {
+        Event::AutoUnsubscribed { cid, sid, max } => {
+            ("AutoUnsubscribed", cid, bytes(&sid), max).into_pyobject(py)?.into_any()
+        }
+        Event::ServiceLatency { account, outcome, sample, elapsed_ns, responder } => {
             let status = match outcome {
                 Outcome::Responded => 200,
                 Outcome::NoReply => 400,
@@ -117,20 +126,20 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
                 Outcome::TimedOut => 504,
             };
             let responder = responder.map(|r| (r.cid, bytes(&r.metadata), r.rtt_ns));
-            let request = (bytes(&timed.requestor), timed.rtt_ns, bytes(&timed.header));
-            ("served", account, bytes(&timed.results), status, request, duration_ns, responder)
+            let request = (bytes(&sample.requestor), sample.rtt_ns, bytes(&sample.header));
+            ("LatencySampled", account, bytes(&sample.results), status, request, elapsed_ns, responder)
                 .into_pyobject(py)?
                 .into_any()
         }
-        Event::Interest { watch, interested } => ("interest", watch, interested).into_pyobject(py)?.into_any(),
-        Event::SlowConsumer { cid, text } => ("slow", cid, &*text).into_pyobject(py)?.into_any(),
+        Event::Interest { watch, interested } => ("InterestChanged", watch, interested).into_pyobject(py)?.into_any(),
+        Event::SlowConsumer { cid, text } => ("SlowConsumer", cid, &*text).into_pyobject(py)?.into_any(),
         Event::Trace { cid, direction, line, body } => {
             let arrow = match direction {
                 Direction::In => "<<-",
                 Direction::Out => "->>",
                 Direction::Internal => "<->",
             };
-            ("trace", cid, arrow, bytes(&line), body.as_deref().map(bytes)).into_pyobject(py)?.into_any()
+            ("ProtocolTrace", cid, arrow, bytes(&line), body.as_deref().map(bytes)).into_pyobject(py)?.into_any()
         }
     };
     Ok(tuple)

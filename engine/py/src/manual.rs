@@ -65,14 +65,14 @@ impl ManualEngine {
         cid
     }
 
-    /// Feeds input and returns `(status, until_ns)`. The status is "processed", "rests" (stalled until `until_ns`),
-    /// "waits" (CONNECT pending) or "gone" (closed).
+    /// Feeds input and returns `(status, until_ns)`. The status is "processed", "stalled" (until `until_ns`),
+    /// "awaiting_auth" (CONNECT pending) or "closed".
     fn feed(&mut self, cid: u64, input: &[u8]) -> (&'static str, u64) {
         match self.manual.feed(cid, input) {
             FeedStatus::Processed => ("processed", 0),
-            FeedStatus::StalledUntil(until_ns) => ("rests", until_ns),
-            FeedStatus::AwaitingAuth => ("waits", 0),
-            FeedStatus::Closed => ("gone", 0),
+            FeedStatus::StalledUntil(until_ns) => ("stalled", until_ns),
+            FeedStatus::AwaitingAuth => ("awaiting_auth", 0),
+            FeedStatus::Closed => ("closed", 0),
         }
     }
 
@@ -171,7 +171,7 @@ impl ManualEngine {
         self.manual.engine().install_imports(imports::to_core(changes));
     }
 
-    /// Adds an internal subscription. Messages arrive as `deliver` events with `tag`.
+    /// Adds an internal subscription. Messages arrive as `Delivery` events with `tag`.
     #[pyo3(signature = (account, subject, tag, queue=None))]
     fn subscribe(&mut self, account: u32, subject: &[u8], tag: u64, queue: Option<&[u8]>) {
         self.manual.engine().subscribe_internal(account, subject, queue, tag);
@@ -226,8 +226,8 @@ impl ManualEngine {
         offset: usize,
         limit: usize,
     ) -> PyResult<(usize, Vec<Bound<'py, PyAny>>)> {
-        let (total, requests) = self.manual.engine().sub_page(account, test, offset, limit);
-        Ok((total, requests.iter().map(|view| views::sub(py, view)).collect::<PyResult<_>>()?))
+        let (total, page) = self.manual.engine().sub_page(account, test, offset, limit);
+        Ok((total, page.iter().map(|view| views::sub(py, view)).collect::<PyResult<_>>()?))
     }
 
     /// Returns a version number of the account's interest.

@@ -51,32 +51,34 @@ impl From<StreamIdentity> for StreamSetup {
 
 fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAny>> {
     let tuple = match event {
-        Event::MetaCommitted { index, data } => ("meta", index, PyBytes::new(py, &data)).into_pyobject(py)?.into_any(),
+        Event::MetaCommitted { index, data } => {
+            ("MetaEntryCommitted", index, PyBytes::new(py, &data)).into_pyobject(py)?.into_any()
+        }
         Event::MetaSnapshot { index, state } => {
-            ("meta_state", index, PyBytes::new(py, &state)).into_pyobject(py)?.into_any()
+            ("MetaSnapshotReceived", index, PyBytes::new(py, &state)).into_pyobject(py)?.into_any()
         }
         Event::Role { group, role, leader, term } => {
             let role = match role {
                 Role::Leader => "leader",
                 Role::Follower(_) => "follower",
-                Role::NonMember => "outsider",
+                Role::NonMember => "non_member",
             };
-            ("role", group, role, leader, term).into_pyobject(py)?.into_any()
+            ("RoleChanged", group, role, leader, term).into_pyobject(py)?.into_any()
         }
         Event::MembershipChanged { group, change_id, nodes } => {
-            ("members", group, change_id, nodes).into_pyobject(py)?.into_any()
+            ("MembershipChanged", group, change_id, nodes).into_pyobject(py)?.into_any()
         }
         Event::Response { request_id, result } => {
             let error = result.as_ref().err().map(|cause| (cause.code, cause.err_code, cause.description.clone()));
-            ("answer", request_id, result.ok(), error).into_pyobject(py)?.into_any()
+            ("RequestCompleted", request_id, result.ok(), error).into_pyobject(py)?.into_any()
         }
         Event::BackupChunk { request_id, next, data } => {
-            ("piece", request_id, next, PyBytes::new(py, &data)).into_pyobject(py)?.into_any()
+            ("ArchiveChunk", request_id, next, PyBytes::new(py, &data)).into_pyobject(py)?.into_any()
         }
-        Event::Notification { group, text } => ("note", group, text).into_pyobject(py)?.into_any(),
-        Event::Incident { group, text } => ("incident", group, text).into_pyobject(py)?.into_any(),
-        Event::StorageWarning(text) => ("found", text).into_pyobject(py)?.into_any(),
-        Event::StorageFailure(text) => ("failed", text).into_pyobject(py)?.into_any(),
+        Event::Notification { group, text } => ("StreamNotification", group, text).into_pyobject(py)?.into_any(),
+        Event::Incident { group, text } => ("IncidentReported", group, text).into_pyobject(py)?.into_any(),
+        Event::StorageWarning(text) => ("StorageWarning", text).into_pyobject(py)?.into_any(),
+        Event::StorageFailure(text) => ("WalStatusChanged", text).into_pyobject(py)?.into_any(),
     };
     Ok(tuple)
 }

@@ -15,18 +15,18 @@ from services.shared.engine.views import SubscriptionView, Traffic
 from services.shared.wire.close_reasons import CloseReason
 
 
-class _Tagged(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Decoded from a tuple whose first item is the tag."""
+class _Tagged(Struct, frozen=True, tag=True, array_like=True, forbid_unknown_fields=True):
+    """Decoded from a tuple whose first item is the class name."""
 
 
-class ConnectionAccepted(_Tagged, frozen=True, tag="arrived"):
+class ConnectionAccepted(_Tagged, frozen=True):
     """The engine accepted a socket from one of its listeners."""
 
     cid: int
     accepted: AcceptInfo
 
 
-class ConnectReceived(_Tagged, frozen=True, tag="connect"):
+class ConnectReceived(_Tagged, frozen=True):
     """A CONNECT needs authentication. The connection is paused until the control plane admits or closes it."""
 
     cid: int
@@ -34,28 +34,28 @@ class ConnectReceived(_Tagged, frozen=True, tag="connect"):
     accepted: AcceptInfo | None
 
 
-class ClientAdmitted(_Tagged, frozen=True, tag="admitted"):
+class ClientAdmitted(_Tagged, frozen=True):
     """The engine admitted an anonymous client without consulting the control plane."""
 
     cid: int
     account: int
 
 
-class ClientInfoReceived(_Tagged, frozen=True, tag="info"):
+class ClientInfoReceived(_Tagged, frozen=True):
     """A client sent INFO."""
 
     cid: int
     json: bytes
 
 
-class PeerInfoReceived(_Tagged, frozen=True, tag="peer"):
+class PeerInfoReceived(_Tagged, frozen=True):
     """A route, gateway, leafnode or role link sent INFO."""
 
     cid: int
     json: bytes
 
 
-class PeerErrorReceived(_Tagged, frozen=True, tag="peer_error"):
+class PeerErrorReceived(_Tagged, frozen=True):
     """A leafnode sent -ERR."""
 
     cid: int
@@ -74,7 +74,7 @@ class FinalStats(NamedTuple):
     rtt_ns: int = 0
 
 
-class ConnectionClosed(_Tagged, frozen=True, tag="closed"):
+class ConnectionClosed(_Tagged, frozen=True):
     """A connection closed. `metadata` is empty unless it had been admitted."""
 
     cid: int
@@ -87,7 +87,7 @@ class ConnectionClosed(_Tagged, frozen=True, tag="closed"):
     accepted: AcceptInfo | None
 
 
-class Delivery(_Tagged, frozen=True, tag="deliver"):
+class Delivery(_Tagged, frozen=True):
     """A message for the control-plane subscription with this `tag`. `data` is the header block followed by the payload."""
 
     tag: int
@@ -109,7 +109,7 @@ class Delivery(_Tagged, frozen=True, tag="deliver"):
         return self.data[self.header_bytes :]
 
 
-class EgressStep(_Tagged, frozen=True, tag="eg"):
+class EgressStep(_Tagged, frozen=True):
     """A traced message matched a subscription. `account` is None within the publisher's account."""
 
     account: int | None
@@ -118,14 +118,14 @@ class EgressStep(_Tagged, frozen=True, tag="eg"):
     queue: bytes
 
 
-class StreamExportStep(_Tagged, frozen=True, tag="se"):
+class StreamExportStep(_Tagged, frozen=True):
     """A traced message entered `account` through a stream export."""
 
     account: int
     to_subject: bytes
 
 
-class ServiceImportStep(_Tagged, frozen=True, tag="si"):
+class ServiceImportStep(_Tagged, frozen=True):
     """A traced request entered `account` through a service import."""
 
     account: int
@@ -144,7 +144,7 @@ class TraceSubjects(NamedTuple):
     mapped: bytes
 
 
-class MessageTraced(_Tagged, frozen=True, tag="traced"):
+class MessageTraced(_Tagged, frozen=True):
     """The engine routed a message that requests a trace."""
 
     cid: int
@@ -157,7 +157,7 @@ class MessageTraced(_Tagged, frozen=True, tag="traced"):
     omitted_steps: int
 
 
-class PermissionViolation(_Tagged, frozen=True, tag="violation"):
+class PermissionViolation(_Tagged, frozen=True):
     """The engine denied a publish or a subscription."""
 
     cid: int
@@ -167,7 +167,7 @@ class PermissionViolation(_Tagged, frozen=True, tag="violation"):
     sid: bytes
 
 
-class AutoUnsubscribed(_Tagged, frozen=True, tag="spent"):
+class AutoUnsubscribed(_Tagged, frozen=True):
     """A subscription reached the message limit of its UNSUB."""
 
     cid: int
@@ -191,7 +191,7 @@ class Responder(NamedTuple):
     rtt_ns: int
 
 
-class LatencySampled(_Tagged, frozen=True, tag="served"):
+class LatencySampled(_Tagged, frozen=True):
     """A service request with latency tracking ended with this HTTP-style `status`."""
 
     account: int
@@ -202,21 +202,21 @@ class LatencySampled(_Tagged, frozen=True, tag="served"):
     responder: Responder | None
 
 
-class InterestChanged(_Tagged, frozen=True, tag="interest"):
+class InterestChanged(_Tagged, frozen=True):
     """A watched subject gained its first subscriber or lost its last."""
 
     watch: int
     interested: bool
 
 
-class SlowConsumer(_Tagged, frozen=True, tag="slow"):
+class SlowConsumer(_Tagged, frozen=True):
     """A log line about a connection that does not keep up with its output."""
 
     cid: int
     text: str
 
 
-class ProtocolTrace(_Tagged, frozen=True, tag="trace"):
+class ProtocolTrace(_Tagged, frozen=True):
     """One protocol line for the trace log (`-V`)."""
 
     cid: int

@@ -88,7 +88,7 @@ class EngineControl:
         self._engine.set_client_info(cid, info)
 
     def subscribe(self, *, account: int, subject: bytes, tag: int, queue: bytes | None = None) -> None:
-        """Add an internal subscription. Messages arrive as `deliver` events with `tag`."""
+        """Add an internal subscription. Messages arrive as `Delivery` events with `tag`."""
         self._engine.subscribe(account, subject, tag, queue)
 
     def publish(self, messages: Sequence[tuple[int, bytes, bytes, int, bytes]]) -> None:
@@ -215,7 +215,7 @@ class ForwardingEngine(EngineControl):
         self._engine.set_compression(cids, mode, thresholds_ns)
 
     def resume_peer(self, cid: int) -> None:
-        """Resume a server connection after handling its INFO (a `peer` event)."""
+        """Resume a server connection after handling its INFO (a `PeerInfoReceived` event)."""
         self._engine.resume_peer(cid)
 
     def add_listener(self, fd: int, listener: EngineListener) -> None:

@@ -47,9 +47,9 @@ DEFAULT_TIMEOUTS: Final = TimeoutOverrides()
 class Handover(Struct, frozen=True, kw_only=True):
     """The settings with which a connection is handed over to the engine.
 
-    If `connect_within_ns` is None, the connection is already authenticated. Otherwise only CONNECT is accepted, within
-    that time (0 for no limit). With `silent_ok`, any other first frame raises a `connect` event with empty arguments.
-    `client_info` is shared with imported services, unless it is None.
+    If `auth_timeout_ns` is None, the connection is already authenticated. Otherwise only CONNECT is accepted, within
+    that time (0 for no limit). With `connect_optional`, any other first frame raises a `ConnectReceived` event with
+    empty arguments. `client_info` is shared with imported services, unless it is None.
 
     `kind` is the type of peer. A `link` is another process of this node and is hidden from monitoring. A `route` has
     completed its handshake. `jetstream`, `router` and `sibling` are role links that use the route protocol.
@@ -62,7 +62,7 @@ class Handover(Struct, frozen=True, kw_only=True):
 
     cid: int
     account: int
-    permit: CompiledPermissions | None
+    permissions: CompiledPermissions | None
     verbose: bool
     pedantic: bool
     echo: bool
@@ -72,12 +72,12 @@ class Handover(Struct, frozen=True, kw_only=True):
     subs_max: int
     ping_interval_ns: int
     first_pong_info: bytes
-    about: bytes
+    metadata: bytes
     system: bool
-    connect_within_ns: int | None
+    auth_timeout_ns: int | None
     client_info: tuple[bytes, bytes, bytes] | None = None
-    silent_ok: bool = False
-    open_rule: NoAuthRule | None = None
+    connect_optional: bool = False
+    no_auth_rule: NoAuthRule | None = None
     leaf: tuple[bytes, bool] = (b"", False)
     origins: tuple[bool, bool, bool] = (False, False, False)
     kind: ConnectionKind = "client"
@@ -87,14 +87,14 @@ class Handover(Struct, frozen=True, kw_only=True):
     interest_only: bool = False
     jetstream: bool = False
     natsfleet: bool = False
-    watch: TimeoutOverrides = DEFAULT_TIMEOUTS
+    timeouts: TimeoutOverrides = DEFAULT_TIMEOUTS
 
     def as_mapping(self) -> dict[str, object]:
         """Return the fields as the mapping that the native module expects."""
         values = {name: getattr(self, name) for name in _HANDOVER_FIELDS}
-        rule = self.open_rule
-        values["watch"] = self.watch.as_tuple()
-        values["open_rule"] = None if rule is None else (*rule.info, rule.metadata, rule.headers)
+        rule = self.no_auth_rule
+        values["timeouts"] = self.timeouts.as_tuple()
+        values["no_auth_rule"] = None if rule is None else (*rule.info, rule.metadata, rule.headers)
         return values
 
 

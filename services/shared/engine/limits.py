@@ -33,8 +33,8 @@ def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
         "trace_headers": options.log.trace_headers,
         "trace_body_max": max(options.log.max_traced_msg_len, 0),
         "no_stall": options.no_fast_producer_stall,
-        "remember_routes": not options.no_sublist_cache,
-        "report_details": options.log.debug,
+        "match_cache": not options.no_sublist_cache,
+        "debug_events": options.log.debug,
         "conns_max": max(options.max_connections, 0),
         "siblings": options.fleet.routers > 1,
         "routes": options.fleet.routers > 1

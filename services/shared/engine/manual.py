@@ -20,9 +20,9 @@ class FeedStatus(StrEnum):
     """The state of a connection after feeding input; see `FeedStatus` in `engine/drive/src/manual.rs`."""
 
     PROCESSED = "processed"
-    STALLED = "rests"
-    AWAITING_AUTH = "waits"
-    CLOSED = "gone"
+    STALLED = "stalled"
+    AWAITING_AUTH = "awaiting_auth"
+    CLOSED = "closed"
 
 
 class FeedResult(Struct, frozen=True):

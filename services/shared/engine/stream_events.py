@@ -10,8 +10,8 @@ from typing import Final, NamedTuple, TypeAlias, get_args
 from msgspec import Struct, convert
 
 
-class _Tagged(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Decoded from a tuple whose first item is the tag."""
+class _Tagged(Struct, frozen=True, tag=True, array_like=True, forbid_unknown_fields=True):
+    """Decoded from a tuple whose first item is the class name."""
 
 
 class RequestFailure(NamedTuple):
@@ -22,7 +22,7 @@ class RequestFailure(NamedTuple):
     description: str
 
 
-class RequestCompleted(_Tagged, frozen=True, tag="answer"):
+class RequestCompleted(_Tagged, frozen=True):
     """The result of a command or query: either `json` or `failure`."""
 
     request_id: int
@@ -30,7 +30,7 @@ class RequestCompleted(_Tagged, frozen=True, tag="answer"):
     failure: RequestFailure | None
 
 
-class ArchiveChunk(_Tagged, frozen=True, tag="piece"):
+class ArchiveChunk(_Tagged, frozen=True):
     """Part of a stream backup. `next_seq` is 0 in the last chunk."""
 
     request_id: int
@@ -38,29 +38,29 @@ class ArchiveChunk(_Tagged, frozen=True, tag="piece"):
     data: bytes
 
 
-class StreamNotification(_Tagged, frozen=True, tag="note"):
+class StreamNotification(_Tagged, frozen=True):
     """A change in a stream or consumer, such as one that causes an advisory."""
 
     group: int
     json: str
 
 
-class MetaEntryCommitted(_Tagged, frozen=True, tag="meta"):
+class MetaEntryCommitted(_Tagged, frozen=True):
     """The meta group committed an entry."""
 
     index: int
     data: bytes
 
 
-class MetaSnapshotReceived(_Tagged, frozen=True, tag="meta_state"):
+class MetaSnapshotReceived(_Tagged, frozen=True):
     """A snapshot from the meta leader replaces this node's meta state. The control plane confirms once it is on disk."""
 
     index: int
     data: bytes
 
 
-class RoleChanged(_Tagged, frozen=True, tag="role"):
-    """This node's role in a group (`leader`, `follower` or `outsider`), the leader or the term changed.
+class RoleChanged(_Tagged, frozen=True):
+    """This node's role in a group (`leader`, `follower` or `non_member`), the leader or the term changed.
 
     `leader` is 0 if unknown. A new leader reports its role only after applying all earlier committed entries.
     """
@@ -71,7 +71,7 @@ class RoleChanged(_Tagged, frozen=True, tag="role"):
     term: int
 
 
-class MembershipChanged(_Tagged, frozen=True, tag="members"):
+class MembershipChanged(_Tagged, frozen=True):
     """A membership change completed. Only the leader reports it."""
 
     group: int
@@ -79,20 +79,20 @@ class MembershipChanged(_Tagged, frozen=True, tag="members"):
     nodes: list[int]
 
 
-class IncidentReported(_Tagged, frozen=True, tag="incident"):
+class IncidentReported(_Tagged, frozen=True):
     """An `operations.Incident` occurred in a group."""
 
     group: int
     json: str
 
 
-class StorageWarning(_Tagged, frozen=True, tag="found"):
+class StorageWarning(_Tagged, frozen=True):
     """A warning for the log."""
 
     text: str
 
 
-class WalStatusChanged(_Tagged, frozen=True, tag="failed"):
+class WalStatusChanged(_Tagged, frozen=True):
     """The WAL cannot be written, or is writable again if `error` is empty."""
 
     error: str

@@ -28,7 +28,7 @@ PACKET: Final = 7
 SOURCED: Final = 8
 
 CONTROL_PLANE_WATCH: Final = 1 << 63
-"""Flag in a watch ID that makes the engine report changes as `interest` events."""
+"""Flag in a watch ID that makes the engine report changes as `InterestChanged` events."""
 META: Final = 0
 """Group ID of the meta group."""
 
@@ -133,7 +133,7 @@ class StreamWorker:
         """Open a stream, or create it with the JSON `config`.
 
         `initial_voters` are the members at group creation and `nodes` the current ones. The response lists the
-        checkpointed consumers, and a `role` event follows. Only the leader accepts messages and commands.
+        checkpointed consumers, and a `RoleChanged` event follows. Only the leader accepts messages and commands.
         """
         self._streams.open_stream(
             {name: getattr(identity, name) for name in _IDENTITY_FIELDS}, config, initial_voters, nodes, request_id
@@ -155,7 +155,7 @@ class StreamWorker:
         self._streams.query(group, query, request_id)
 
     def archive(self, group: int, *, first: int, last: int, at_most: int, request_id: int) -> None:
-        """Request about `at_most` bytes of messages in backup format. The response is a `piece` event."""
+        """Request about `at_most` bytes of messages in backup format. The response is an `ArchiveChunk` event."""
         self._streams.archive(group, first, last, at_most, request_id)
 
     def restore(self, group: int, entries: bytes, request_id: int) -> None:
@@ -206,7 +206,7 @@ class StreamWorker:
         self._streams.join_meta(nodes)
 
     def propose(self, entry: bytes, request_id: int) -> None:
-        """Propose a meta entry, which is reported as a `meta` event once committed.
+        """Propose a meta entry, which is reported as a `MetaEntryCommitted` event once committed.
 
         A response is sent only if the entry may never commit, because this node is not or no longer the leader.
         """
@@ -222,7 +222,7 @@ class StreamWorker:
     def subscribe(self, subscriptions: Sequence[tuple[int, str, str, int]]) -> None:
         """Add `(account, subject, queue or empty, tag)` subscriptions.
 
-        Messages go to the group in the tag. For tags wider than 32 bits they become `deliver` events instead.
+        Messages go to the group in the tag. For tags wider than 32 bits they become `Delivery` events instead.
         """
         self._engine.subscribe_streams(
             [(account, subject.encode(), queue.encode() or None, tag) for account, subject, queue, tag in subscriptions]

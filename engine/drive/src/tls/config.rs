@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::client::{Resumption, UnbufferedClientConnection};
-use rustls::crypto::{ring as provider_of_ring, CryptoProvider};
+use rustls::crypto::{ring as ring_provider, CryptoProvider};
 use rustls::server::UnbufferedServerConnection;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::ServerName;
@@ -79,7 +79,7 @@ pub struct TlsServer {
 impl TlsServer {
     /// Loads the files and validates cipher and curve names. Error messages match nats-server.
     pub fn build(spec: &TlsServerSpec) -> Result<Self, TlsConfigError> {
-        let mut provider = provider_of_ring::default_provider();
+        let mut provider = ring_provider::default_provider();
         choose_suites(&mut provider, &spec.cipher_suites)?;
         choose_curves(&mut provider, &spec.curves)?;
         let resolver = ServerCertResolver {
@@ -100,7 +100,7 @@ impl TlsServer {
         };
         let mut config = builder.with_cert_resolver(Arc::new(resolver));
         config.ignore_client_order = true;
-        config.ticketer = provider_of_ring::Ticketer::new().map_err(rustls_error)?;
+        config.ticketer = ring_provider::Ticketer::new().map_err(rustls_error)?;
         config.send_tls13_tickets = 1;
         Ok(Self { config: Arc::new(config), pins: spec.pinned_sha256.clone().into() })
     }
@@ -146,7 +146,7 @@ pub struct TlsClient {
 impl TlsClient {
     /// Loads the files and validates cipher and curve names. Error messages match nats-server.
     pub fn build(spec: &TlsClientSpec) -> Result<Self, TlsConfigError> {
-        let mut provider = provider_of_ring::default_provider();
+        let mut provider = ring_provider::default_provider();
         choose_suites(&mut provider, &spec.cipher_suites)?;
         choose_curves(&mut provider, &spec.curves)?;
         let certificates =

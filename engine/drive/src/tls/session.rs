@@ -34,19 +34,19 @@ const CONTENT_HANDSHAKE: u8 = 22;
 
 /// Unifies the server and client connection types of rustls.
 enum Side {
-    Accepted(Box<UnbufferedServerConnection>),
-    Dialled(Box<UnbufferedClientConnection>),
+    Server(Box<UnbufferedServerConnection>),
+    Client(Box<UnbufferedClientConnection>),
 }
 
 /// Processes the records in a buffer and evaluates the same body for either side.
 macro_rules! process_records {
     ($side:expr, $buffer:expr, |$status:pat_param| $body:expr) => {
         match &mut $side {
-            Side::Accepted(connection) => {
+            Side::Server(connection) => {
                 let $status = connection.process_tls_records($buffer);
                 $body
             }
-            Side::Dialled(connection) => {
+            Side::Client(connection) => {
                 let $status = connection.process_tls_records($buffer);
                 $body
             }
@@ -89,12 +89,12 @@ pub struct TlsSession {
 
 impl TlsSession {
     pub(crate) fn new_server(connection: UnbufferedServerConnection, pins: Arc<[[u8; 32]]>) -> Self {
-        Self::new(Side::Accepted(Box::new(connection)), pins)
+        Self::new(Side::Server(Box::new(connection)), pins)
     }
 
     /// Creates a client session with the ClientHello queued as output.
     pub(crate) fn new_client(connection: UnbufferedClientConnection, pins: Arc<[[u8; 32]]>) -> Result<Self, TlsError> {
-        let mut session = Self::new(Side::Dialled(Box::new(connection)), pins);
+        let mut session = Self::new(Side::Client(Box::new(connection)), pins);
         session.collect_output()?;
         Ok(session)
     }
@@ -296,8 +296,8 @@ impl TlsSession {
 
     fn state(&self) -> &CommonState {
         match &self.side {
-            Side::Accepted(connection) => connection,
-            Side::Dialled(connection) => connection,
+            Side::Server(connection) => connection,
+            Side::Client(connection) => connection,
         }
     }
 
@@ -372,10 +372,10 @@ impl TlsSession {
         }
         self.collect_output()?;
         let waiting = self.outgoing.len();
-        let Some((front, room)) = out.split_at_mut_checked(waiting) else {
+        let Some((front, rest)) = out.split_at_mut_checked(waiting) else {
             return Err(TlsError::OutputTooSmall { need: waiting + wire_bytes(data.len()) });
         };
-        let outcome: Result<_, TlsError> = with_traffic!(self, |traffic| traffic.encrypt(data, room));
+        let outcome: Result<_, TlsError> = with_traffic!(self, |traffic| traffic.encrypt(data, rest));
         match outcome? {
             Ok(written) => {
                 front.copy_from_slice(&self.outgoing);
