@@ -81,7 +81,7 @@ impl EventLoop {
         let slot = self.engine.open_accepted(admission, accept_info, &info, self.now_ns);
         if let Err(error) = nonce {
             let detail = format!("cannot generate a nonce: getrandom failed: {error}");
-            return self.connection_lost(slot, CloseReason::WriteError, &detail);
+            return self.connection_lost(slot, CloseReason::AuthenticationFailure, &detail);
         }
         self.register_socket(slot, Socket::new(connection, cid, None, Vec::new()));
         self.flush(slot, Input::NONE);
