@@ -1,7 +1,7 @@
 """The control plane's interface to the forwarding engine.
 
-`totals`, `has_interest` and `set_permissions` block briefly, until the forwarding thread finishes its current batch.
-Other commands return immediately. Monitoring queries are in `views`.
+`totals`, `has_interest`, `set_permissions` and `add_listener` block briefly, until the forwarding thread finishes its
+current batch. Other commands return immediately. Monitoring queries are in `views`.
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class EngineControl:
         self._engine.set_client_info(cid, info)
 
     def subscribe(self, *, account: int, subject: bytes, tag: int, queue: bytes | None = None) -> None:
-        """Add an internal subscription. Messages arrive as `deliver` events with `tag`."""
+        """Add an internal subscription. Messages arrive as `Delivery` events with `tag`."""
         self._engine.subscribe(account, subject, tag, queue)
 
     def publish(self, messages: Sequence[tuple[int, bytes, bytes, int, bytes]]) -> None:
@@ -215,11 +215,14 @@ class ForwardingEngine(EngineControl):
         self._engine.set_compression(cids, mode, thresholds_ns)
 
     def resume_peer(self, cid: int) -> None:
-        """Resume a server connection after handling its INFO (a `peer` event)."""
+        """Resume a server connection after handling its INFO (a `PeerInfoReceived` event)."""
         self._engine.resume_peer(cid)
 
     def add_listener(self, fd: int, listener: EngineListener) -> None:
-        """Pass ownership of a listening socket to the engine, which then accepts from it."""
+        """Pass ownership of a listening socket to the engine, which then accepts from it.
+
+        If epoll rejects the socket, close it and raise OSError.
+        """
         self._engine.add_listener(
             fd, listener.number, listener.initial_handover.as_mapping(), listener.info, listener.nonce
         )
