@@ -168,7 +168,7 @@ def _rust_lines(
     yield f"//! {NOTE}"
     yield "#![cfg_attr(rustfmt, rustfmt_skip)]"
     yield ""
-    yield "use crate::quote::push_quoted;"
+    yield "use crate::protocol::quote::push_quoted;"
     for text in texts:
         before, placeholder, after = text.parts
         yield ""
@@ -380,7 +380,7 @@ def render_all() -> dict[Path, str]:
         Path("engine/streams/src/error_codes.rs"): render_rust_error_codes(api_errors),
         Path("services/shared/wire/close_reasons.py"): render_python_reasons(reasons),
         Path("services/shared/wire/errors.py"): render_python_errors(reasons, texts),
-        Path("engine/core/src/errors.rs"): render_rust_errors(reasons, texts),
+        Path("engine/core/src/protocol/errors.rs"): render_rust_errors(reasons, texts),
         Path("services/jetstream_node/api/calls.py"): render_python_calls(ROOT / CALLS),
     }
 

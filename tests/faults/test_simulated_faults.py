@@ -13,7 +13,7 @@ from tests.faults.lengths import cycles
 from tests.kit.servers import REPOSITORY
 from tests.property.meta.seeds import run_seeds
 
-PROGRAM = "natsfleet-sim-groups"
+PROGRAM = "natsfleet-sim-raft"
 MIN_RAFT_RUNS = 20
 MIN_META_RUNS = 3
 

@@ -24,7 +24,7 @@ ROUNDS = 400
 TOLERANCE = 100 * 5 * (0.25 / ROUNDS) ** 0.5
 
 MAPPINGS = table_rows("mappings", cells=4)
-PERMISSION_CASES = table_rows("permits", cells=5)
+PERMISSION_CASES = table_rows("permissions", cells=5)
 DESTINATIONS = table_rows("mapping_destinations", cells=3)
 WEIGHTS = table_rows("weights", cells=4)
 

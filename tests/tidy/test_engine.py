@@ -19,7 +19,9 @@ CORE: Final = [
     if not path.endswith("/tests.rs") and path not in TEST_MODULES
 ]
 STREAMS: Final = [
-    path for path in paths("engine/streams/src", suffix=".rs") if not path.endswith(("/tests.rs", "/wal/memory.rs"))
+    path
+    for path in paths("engine/streams/src", suffix=".rs")
+    if "/tests/" not in path and not path.endswith(("/tests.rs", "/wal/memory.rs"))
 ]
 """Subject to the same rules as the core. The in-memory file system is only for tests."""
 SIMULATION: Final = [path for path in paths("engine/sim/src", suffix=".rs") if not path.endswith("/main.rs")]

@@ -112,7 +112,7 @@ async def test_internal_traffic_reaches_neither_clients_nor_another_domain(fleet
 
 
 def test_engine_and_control_plane_agree_on_internal_prefixes():
-    source = (REPOSITORY / "engine/core/src/reserved.rs").read_text()
+    source = (REPOSITORY / "engine/core/src/subjects/reserved.rs").read_text()
     prefixes = dict(re.findall(r'pub const (\w+_PREFIX): &\[u8\] = b"(.+)";', source))
     assert prefixes == {
         "CLUSTER_PREFIX": internal_subjects.CLUSTER_PREFIX,

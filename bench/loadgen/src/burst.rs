@@ -66,7 +66,7 @@ impl Burst {
 
     /// Records the new stream offset. Must be called after every write.
     pub fn advance_to(&mut self, position: u64) {
-        if self.rotation.is_some() && position % self.bytes.len() as u64 == 0 {
+        if self.rotation.is_some() && position.is_multiple_of(self.bytes.len() as u64) {
             self.rotate();
         }
     }

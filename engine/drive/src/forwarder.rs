@@ -7,7 +7,7 @@ use std::sync::{mpsc, Arc};
 use std::thread::JoinHandle;
 
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::event::Event;
+use natsfleet_core::monitoring::Event;
 
 use crate::event_loop::shared::Shared;
 use crate::event_loop::EventLoop;

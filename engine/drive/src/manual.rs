@@ -9,9 +9,10 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 
-use natsfleet_core::conn::{AcceptInfo, Admission};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::{Engine, Settings};
-use natsfleet_core::errors::CloseReason;
+use natsfleet_core::monitoring::AcceptInfo;
+use natsfleet_core::protocol::errors::CloseReason;
 
 use crate::event_loop::shared::FIRST_CID;
 use crate::net::timeouts::{stall_ns, CLOSE_FLUSH_NS};
@@ -272,8 +273,8 @@ impl ManualDriver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use natsfleet_core::conn::ConnectOptions;
-    use natsfleet_core::event::Event;
+    use natsfleet_core::monitoring::Event;
+    use natsfleet_core::protocol::ConnectOptions;
 
     fn admission(cid: u64) -> Admission {
         let options =

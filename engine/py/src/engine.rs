@@ -3,13 +3,13 @@
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
-use natsfleet_core::conn::{
-    Admission, ConnKind, ConnectOptions, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts,
+use natsfleet_core::connections::{
+    Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts, TimeoutOverrides,
 };
 use natsfleet_core::engine::{Engine as Core, Settings};
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::timeouts::TimeoutOverrides;
-use natsfleet_core::websocket::WsOptions;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::{ConnKind, ConnectOptions};
+use natsfleet_core::transport::websocket::WsOptions;
 use natsfleet_drive as drive;
 use natsfleet_drive::{EventLoop, Forwarder, Layers, ListenerConfig, StoppedError};
 use pyo3::exceptions::{PyRuntimeError, PyValueError};

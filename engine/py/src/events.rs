@@ -1,8 +1,7 @@
 //! Converts events to tuples whose first element is the name of a class in `services/shared/engine/events.py`.
 
-use natsfleet_core::conn::{AcceptInfo, Traffic};
-use natsfleet_core::event::{Direction, Event, TraceStep, Violation};
 use natsfleet_core::imports::Outcome;
+use natsfleet_core::monitoring::{AcceptInfo, Direction, Event, TraceStep, Traffic, Violation};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 

@@ -1,6 +1,6 @@
 //! Converts routing explanations to tuples.
 
-use natsfleet_core::explain::{PublishOutcome, Receiver};
+use natsfleet_core::monitoring::{PublishOutcome, Receiver};
 
 type ReceiverRow = (&'static str, u64, u32, Vec<u8>, Vec<u8>, Option<Vec<u8>>, u32, bool);
 /// `(percent, subject, receivers, requests)`

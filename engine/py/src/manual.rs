@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::conn::AcceptInfo;
+use natsfleet_core::monitoring::AcceptInfo;
 use natsfleet_drive::{FeedStatus, ManualDriver};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
@@ -59,7 +59,7 @@ impl ManualEngine {
     /// Opens a connection and returns its client ID.
     #[pyo3(signature = (handover, initial_output, accept_info=None))]
     fn open(&mut self, handover: HandoverArgs, initial_output: &[u8], accept_info: Option<AcceptTuple>) -> u64 {
-        let admission: natsfleet_core::conn::Admission = handover.into();
+        let admission: natsfleet_core::connections::Admission = handover.into();
         let cid = admission.cid;
         self.manual.open(admission, accept_info.map(AcceptInfo::from), initial_output);
         cid

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::mapping::{DestinationSpec, MappingSpec, Mappings as CoreMappings};
+use natsfleet_core::subjects::mapping::{DestinationSpec, MappingSpec, Mappings as CoreMappings};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use natsfleet_core::permissions::{Permissions as CorePermissions, PermissionsSpec, ResponseSpec};
+use natsfleet_core::subjects::permissions::{Permissions as CorePermissions, PermissionsSpec, ResponseSpec};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 /// is in the system account.
 #[pyfunction]
 pub fn is_reserved_subject(subject: &[u8], system: bool) -> bool {
-    natsfleet_core::explain::is_reserved(subject, system)
+    natsfleet_core::connections::is_reserved(subject, system)
 }
 
 /// A user's permissions, compiled once and shared by all of the user's connections.

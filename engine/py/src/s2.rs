@@ -1,6 +1,6 @@
 //! S2 sessions. Python completes the handshake, then moves the session into the engine.
 
-use natsfleet_core::s2::{CompressionMode, Level, Writer};
+use natsfleet_core::transport::s2::{CompressionMode, Level, Writer};
 use natsfleet_drive as drive;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};

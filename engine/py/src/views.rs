@@ -1,8 +1,7 @@
 //! Converts monitoring views to tuples. `services/shared/engine/views.py` names their fields.
 
 use natsfleet_core::imports::Sampling;
-use natsfleet_core::monitoring::{AccountView, ConnView, PendingRequestView, SubView};
-use natsfleet_core::totals::Totals;
+use natsfleet_core::monitoring::{AccountView, ConnView, PendingRequestView, SubView, Totals};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 

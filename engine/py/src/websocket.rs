@@ -1,6 +1,6 @@
 //! WebSocket sessions. Python completes the handshake, then moves the session into the engine.
 
-use natsfleet_core::websocket::Flate;
+use natsfleet_core::transport::websocket::Flate;
 use natsfleet_drive as drive;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError};

@@ -36,7 +36,7 @@ const EXTRA_SEEDS: u64 = 300;
 
 fn run(seed: u64, nodes: u32, steps: usize, real_streams: bool) -> Outcome {
     let repro = format!("--seed {seed} --nodes {nodes} --steps {steps} --whole {}", u8::from(real_streams));
-    let repro = format!("reproduce with: natsfleet-sim-groups {repro}");
+    let repro = format!("reproduce with: natsfleet-sim-raft {repro}");
     match std::panic::catch_unwind(|| simulate(seed, SimConfig { nodes, steps, real_streams, traced: None })) {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(failure)) => panic!("{failure}\n{repro}"),

@@ -115,7 +115,7 @@ class MetaGroup:
 
     def on_role_change(self, role: str) -> None:
         """Handle a change of the meta leader or of this node's role in the meta group."""
-        self._is_member = self._is_member or role != "outsider"
+        self._is_member = self._is_member or role != "non_member"
         self._proposed_index = 0
         self._nodes.announce()
 

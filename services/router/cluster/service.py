@@ -122,12 +122,12 @@ class ClusterService:
             self._route_identity(cluster), build_pool_config(cluster, directory.accounts, directory.system_account)
         )
         self._route_transport = EngineRouteTransport(self._engine, self._numbers, options, cluster)
+        from services.shared.cluster.routes.dialer import RouteSettings
+
         self._routes = RouteService(
             mesh,
-            cluster,
+            RouteSettings(options=cluster, layers=layers, reporting=_error_reporting(options)),
             transport=self._route_transport,
-            layers=layers,
-            reporting=_error_reporting(options),
             on_change=self._on_change,
             log=self._log,
         )
@@ -158,7 +158,11 @@ class ClusterService:
             local = self._route_identity(cluster)
             # Close obsolete routes first so that no updates are sent over them.
             transport.reload(options, cluster, [peer.cid for peer in routes.mesh.peers])
-            routes.reload(local, pools, options=cluster, layers=layers.routes, reporting=_error_reporting(options))
+            from services.shared.cluster.routes.dialer import RouteSettings
+
+            routes.reload(
+                local, pools, RouteSettings(options=cluster, layers=layers.routes, reporting=_error_reporting(options))
+            )
         register_accounts(self._engine, pools, directory.accounts, directory.system_account, self._numbers)
 
     def enter_lame_duck(self) -> None:

@@ -83,7 +83,7 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
 UNAUTHENTICATED: Final = Handover(
     cid=0,
     account=0,
-    permit=None,
+    permissions=None,
     verbose=True,
     pedantic=True,
     echo=True,
@@ -93,9 +93,9 @@ UNAUTHENTICATED: Final = Handover(
     subs_max=0,
     ping_interval_ns=0,
     first_pong_info=b"",
-    about=b"",
+    metadata=b"",
     system=False,
-    connect_within_ns=0,
+    auth_timeout_ns=0,
 )
 """Handover template for a connection that may only send CONNECT."""
 
@@ -184,17 +184,17 @@ class ConnectHandler:
             rule = self._no_auth_rule(result) if result.user is None else None
             return replace(
                 self._build_handover(client, DEFAULT_CONNECT_OPTIONS, result),
-                about=b"",
+                metadata=b"",
                 first_pong_info=b"",
-                open_rule=rule,
+                no_auth_rule=rule,
             )
         policy = self.config.directory.listeners[client.listener]
         return replace(
             UNAUTHENTICATED,
             cid=client.cid,
             ping_interval_ns=self.config.ping_interval_ns[client.listener],
-            connect_within_ns=policy.auth_timeout_ns or 0,
-            silent_ok=authorized,
+            auth_timeout_ns=policy.auth_timeout_ns or 0,
+            connect_optional=authorized,
         )
 
     def _no_auth_rule(self, anonymous: Authorized) -> NoAuthRule:
@@ -346,7 +346,7 @@ class ConnectHandler:
         return Handover(
             cid=client.cid,
             account=self._numbers.number(account.name),
-            permit=self._permission_cache.get(authorized.permissions),
+            permissions=self._permission_cache.get(authorized.permissions),
             verbose=connect_options.verbose,
             pedantic=connect_options.pedantic,
             echo=connect_options.echo,
@@ -356,9 +356,9 @@ class ConnectHandler:
             subs_max=subscription_limit(limits.max_subscriptions),
             ping_interval_ns=config.ping_interval_ns[client.listener],
             first_pong_info=info,
-            about=encode_metadata(client, connect_options, authorized),
+            metadata=encode_metadata(client, connect_options, authorized),
             system=account.is_system,
-            connect_within_ns=None,
+            auth_timeout_ns=None,
             client_info=config.client_info(
                 replace(client, connect_options=connect_options), account=account.name, user=authorized.identity.user_id
             ),

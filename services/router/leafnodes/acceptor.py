@@ -130,7 +130,7 @@ class LeafAcceptor:
         self, stream: LayeredStream, handover: Handover, *, info_line: bytes, compression: str
     ) -> None:
         """Send INFO, negotiate compression if enabled, and hand the connection over to the engine."""
-        timeout_s = (handover.connect_within_ns or 0) / 1e9
+        timeout_s = (handover.auth_timeout_ns or 0) / 1e9
         deadline = trio.current_time() + timeout_s if timeout_s else float("inf")
         buffer = _ReadBuffer()
         with trio.move_on_at(deadline):
@@ -143,7 +143,7 @@ class LeafAcceptor:
         remaining_ns = max(1, round((deadline - trio.current_time()) * 1e9)) if timeout_s else 0
         self._engine.adopt(
             fd,
-            replace(handover, connect_within_ns=remaining_ns),
+            replace(handover, auth_timeout_ns=remaining_ns),
             received=layers.received,
             tls=layers.tls,
             framing=layers.framing,

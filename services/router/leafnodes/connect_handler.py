@@ -265,7 +265,7 @@ class LeafConnectHandler:
         return Handover(
             cid=cid,
             account=0,
-            permit=None,
+            permissions=None,
             verbose=False,
             pedantic=False,
             echo=False,
@@ -275,11 +275,11 @@ class LeafConnectHandler:
             subs_max=0,
             ping_interval_ns=self.policy.ping_interval_ns,
             first_pong_info=b"",
-            about=b"",
+            metadata=b"",
             system=False,
-            connect_within_ns=self.policy.auth_timeout_ns,
+            auth_timeout_ns=self.policy.auth_timeout_ns,
             kind="leaf_below",
-            watch=self.policy.timeouts,
+            timeouts=self.policy.timeouts,
         )
 
     def handle_connect(self, cid: int, text: bytes) -> bool:
@@ -330,12 +330,12 @@ class LeafConnectHandler:
         return replace(
             self.initial_handover(peer.cid),
             account=self._numbers.number(account.name),
-            permit=self._permission_cache.get(hub.effective()),
+            permissions=self._permission_cache.get(hub.effective()),
             headers=info.headers and self.directory.headers_supported,
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
             system=account.is_system,
-            connect_within_ns=None,
+            auth_timeout_ns=None,
             kind="leaf_above" if peer.spoke else "leaf_below",
             leaf=(peer.cluster.encode(), peer.isolated),
         )
@@ -488,13 +488,13 @@ class LeafConnectHandler:
         return replace(
             self.initial_handover(peer.cid),
             account=self._numbers.number(account.name),
-            permit=self._permission_cache.get(leaf.effective()),
+            permissions=self._permission_cache.get(leaf.effective()),
             headers=connect.headers and self.directory.headers_supported,
             payload_max=payload_limit(limits.max_payload_bytes),
             subs_max=subscription_limit(limits.max_subscriptions),
             first_pong_info=info,
             system=account.is_system,
-            connect_within_ns=None,
+            auth_timeout_ns=None,
             kind="leaf_above" if peer.spoke else "leaf_below",
             leaf=(connect.cluster.encode(), peer.isolated),
         )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
@@ -19,7 +18,6 @@ LEAF_PROTOCOL: Final = 1
 
 LINE_BYTES_MAX: Final = 64 << 10
 """Maximum length of an INFO or CONNECT line between servers."""
-_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 
 
 class HubInfo(Struct, frozen=True, kw_only=True):
@@ -80,21 +78,10 @@ class ConnectCredentials(Struct, frozen=True, kw_only=True):
     __repr__ = repr_without("password", "auth_token", "jwt", "sig")
 
 
-def _field_reader(values: Mapping[str, Any]) -> FieldReader:
-    """Return a reader whose strings can be encoded as UTF-8. Lone surrogates become U+FFFD, as in nats-server."""
-
-    def clean(value: object) -> object:
-        return _SURROGATE.sub("\ufffd", value) if isinstance(value, str) else value
-
-    return FieldReader(
-        {name: list(map(clean, value)) if isinstance(value, list) else clean(value) for name, value in values.items()}
-    )
-
-
 def parse_hub_info(text: bytes) -> HubInfo:
     """Parse the INFO argument. Raise MalformedLineError if it is invalid."""
     values = json_object(text)
-    reader = _field_reader(values)
+    reader = FieldReader(values)
     return HubInfo(
         server_id=reader.string("server_id"),
         server_name=reader.string("server_name"),
@@ -120,7 +107,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
 
 def parse_leaf_connect(text: bytes) -> LeafConnect:
     """Parse the CONNECT argument. Raise MalformedLineError if it is invalid."""
-    reader = _field_reader(json_object(text))
+    reader = FieldReader(json_object(text))
     return LeafConnect(
         name=reader.string("name"),
         server_id=reader.string("server_id"),
@@ -300,7 +287,7 @@ def _parse_permission(value: object, name: str) -> SubjectPermission | None:
         return None
     if not isinstance(value, dict):
         raise MalformedLineError(f"expected an object for {name!r}")
-    reader = _field_reader(value)
+    reader = FieldReader(value)
     allow, deny = reader.strings("allow"), reader.strings("deny")
     if not allow and not deny:
         return None

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from services.shared.config.units import format_duration
 from services.shared.wire.quote import quote
+from services.shared.wire.times import format_go_duration
 
 PROFILEZ_OPTION_TYPES: Final = {"name": "string", "debug": "int", "duration": "int:time.Duration"}
 IPQUEUESZ_OPTION_TYPES: Final = {"all": "bool", "filter": "string"}
@@ -29,7 +29,7 @@ def validate_profile_request(options: Mapping[str, Any], *, is_trusted: bool) ->
     if name not in PROFILES:
         return f"Profile {quote(name)} not found"
     if not 0 <= duration_ns <= max_ns or (name == CPU_PROFILE and duration_ns == 0):
-        return f"Duration {format_duration(duration_ns)} should be between 0s and {format_duration(max_ns)}"
+        return f"Duration {format_go_duration(duration_ns)} should be between 0s and {format_go_duration(max_ns)}"
     if options.get("debug") and name != STACKS:
         return f"Profile {quote(name)} has no text format; open it with go tool pprof"
     return ""

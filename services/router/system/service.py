@@ -149,7 +149,7 @@ class SystemService:
         """Queue system events for an authorized client. `previous_account` is empty on its first CONNECT."""
         if previous_account and previous_account != account:
             self.events.account_changed(previous_account)
-        self.events.client_connected(handover.cid, account, handover.about)
+        self.events.client_connected(handover.cid, account, handover.metadata)
 
     def on_leafnode_connected(self, peer: LeafPeer) -> None:
         """Queue the connect event. Flush it now for a solicited connection, which produces no engine event."""

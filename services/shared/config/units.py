@@ -104,34 +104,6 @@ def _fraction_ns(fraction: str | None, scale: int) -> int:
     return int(digits) * scale // 10 ** len(digits) if digits else 0
 
 
-def format_duration(duration_ns: int) -> str:
-    """Format a duration like Go: `2m0s`, `1.5s`, `50ms`, `0s`."""
-    if duration_ns == 0:
-        return "0s"
-    sign = "-" if duration_ns < 0 else ""
-    left = abs(duration_ns)
-    if left < SECOND:
-        for unit, scale in (("ms", MILLISECOND), ("µs", MICROSECOND), ("ns", NANOSECOND)):
-            if left >= scale:
-                return f"{sign}{_decimal(left, scale)}{unit}"
-    hours, left = divmod(left, HOUR)
-    minutes, left = divmod(left, MINUTE)
-    text = f"{_decimal(left, SECOND)}s"
-    if hours or minutes:
-        text = f"{minutes}m{text}"
-    if hours:
-        text = f"{hours}h{text}"
-    return sign + text
-
-
-def _decimal(value: int, scale: int) -> str:
-    whole, part = divmod(value, scale)
-    if not part:
-        return str(whole)
-    width = len(str(scale)) - 1
-    return f"{whole}.{part:0{width}d}".rstrip("0")
-
-
 def format_float(value: float) -> str:
     """Format a float like Go's %v: `3`, `1.5`, `1e+21`."""
     if value == int(value) and abs(value) < 1e21:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
-from services.shared.config.units import format_duration
 from services.shared.config.urls.host_port import split_host_port
 from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.wire.quote import quote
+from services.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
     from services.shared.config.options.cluster import ClusterOptions
@@ -105,8 +105,8 @@ def _check_limits(options: Options) -> None:
     grace_ns, duration_ns = options.lame_duck_grace_ns, options.lame_duck_duration_ns
     if grace_ns >= duration_ns > 0:
         raise ValidationError(
-            f"lame duck grace period ({format_duration(grace_ns)}) should be strictly lower than lame duck duration "
-            f"({format_duration(duration_ns)})"
+            f"lame duck grace period ({format_go_duration(grace_ns)}) should be strictly lower than lame duck duration "
+            f"({format_go_duration(duration_ns)})"
         )
     if options.max_payload_bytes > options.max_pending_bytes:
         raise ValidationError(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from services.shared.config.options.node import Options
-from services.shared.config.units import format_duration
 from services.shared.engine.handover import TimeoutOverrides
+from services.shared.wire.times import format_go_duration
 
 UNLIMITED_PAYLOAD: Final = (1 << 64) - 1
 UNLIMITED_SUBSCRIPTIONS: Final = (1 << 32) - 1
@@ -25,7 +25,7 @@ def engine_limits(options: Options, *, memory_bytes: int) -> dict[str, object]:
         "pending_max": options.max_pending_bytes,
         "pending_total_max": pending_total - pending_total // 5,
         "write_deadline_ns": options.write_deadline_ns,
-        "write_deadline": format_duration(options.write_deadline_ns),
+        "write_deadline": format_go_duration(options.write_deadline_ns),
         "write_retry": options.write_timeout == "retry",
         "ping_max": options.ping_max,
         "sub_tokens_max": options.max_sub_tokens,
@@ -47,7 +47,7 @@ def peer_timeouts(*, write_deadline_ns: int, write_timeout: str, ping_max: int =
     """Return the ping and write overrides for server connections. 0 and `default` inherit the global settings."""
     return TimeoutOverrides(
         ping_max=ping_max if ping_max > 0 else None,
-        write_deadline=(write_deadline_ns, format_duration(write_deadline_ns)) if write_deadline_ns > 0 else None,
+        write_deadline=(write_deadline_ns, format_go_duration(write_deadline_ns)) if write_deadline_ns > 0 else None,
         write_retry=None if write_timeout == "default" else write_timeout == "retry",
     )
 

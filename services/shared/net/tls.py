@@ -10,13 +10,13 @@ from collections.abc import Awaitable
 from typing import Final, Protocol, TypeAlias
 
 from services.shared.config.options.tls import TlsOptions
-from services.shared.engine import _native
+from services.shared.engine import tls
 
-TlsServer: TypeAlias = _native.TlsServer
-TlsClient: TypeAlias = _native.TlsClient
-TlsSession: TypeAlias = _native.TlsSession
-TlsConfigError: TypeAlias = _native.TlsConfigError
-TlsError: TypeAlias = _native.TlsError
+TlsServer: TypeAlias = tls.TlsServer
+TlsClient: TypeAlias = tls.TlsClient
+TlsSession: TypeAlias = tls.TlsSession
+TlsConfigError: TypeAlias = tls.TlsConfigError
+TlsError: TypeAlias = tls.TlsError
 
 READ_BYTES: Final = 16_384
 """Large enough for a client's whole handshake flight."""
@@ -43,7 +43,7 @@ class TlsHandshakeError(Exception):
 
 def build_tls_server(options: TlsOptions) -> TlsServer:
     """Build a server configuration. Raise TlsConfigError (a ValueError) if the files or settings are unusable."""
-    return _native.TlsServer(
+    return tls.TlsServer(
         certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],
         ca_file=options.ca_file or None,
         verify=options.verify or options.verify_and_map,
@@ -59,7 +59,7 @@ def build_tls_client(options: TlsOptions) -> TlsClient:
 
     The client presents its certificate on request, and verifies the server unless `insecure` is set.
     """
-    return _native.TlsClient(
+    return tls.TlsClient(
         certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],
         ca_file=options.ca_file or None,
         insecure=options.insecure,
@@ -93,12 +93,12 @@ async def tls_handshake(stream: ByteStream, session: TlsSession, received: bytes
 async def _feed(stream: ByteStream, session: TlsSession, received: bytes) -> None:
     try:
         session.receive(received)
-    except _native.TlsError as error:
+    except tls.TlsError as error:
         try:
             await send_all(stream, session.take_output())
         except OSError:
             pass  # The peer disconnected before the alert was sent.
-        raise TlsHandshakeError(str(error), notable=not isinstance(error, _native.NotTlsError)) from error
+        raise TlsHandshakeError(str(error), notable=not isinstance(error, tls.NotTlsError)) from error
     await send_all(stream, session.take_output())
 
 

@@ -21,7 +21,7 @@ def link_handover(cid: int, *, kind: ConnectionKind, account: int = 0) -> Handov
     return Handover(
         cid=cid,
         account=account,
-        permit=None,
+        permissions=None,
         verbose=False,
         pedantic=False,
         echo=False,
@@ -31,8 +31,8 @@ def link_handover(cid: int, *, kind: ConnectionKind, account: int = 0) -> Handov
         subs_max=UNLIMITED_SUBSCRIPTIONS,
         ping_interval_ns=0,
         first_pong_info=b"",
-        about=b"",
+        metadata=b"",
         system=True,
-        connect_within_ns=None,
+        auth_timeout_ns=None,
         kind=kind,
     )

@@ -6,7 +6,7 @@ Strings are HTML-escaped and keys keep their order. Pass floats through `json_nu
 from __future__ import annotations
 
 import json
-from typing import Any, Final
+from typing import Final
 
 _compact: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
 _ESCAPES: Final = tuple(
@@ -31,16 +31,6 @@ def encode_large_json(value: object) -> bytes:
 def json_number(value: float) -> int | float:
     """Convert a whole float to an int, so that 2.0 is encoded as 2."""
     return int(value) if value.is_integer() else value
-
-
-def decode_json_fast(text: bytes) -> Any:
-    """Decode JSON several times faster than `json`, for bulk use. Raise ValueError if it is invalid."""
-    import msgspec
-
-    try:
-        return msgspec.json.decode(text)
-    except msgspec.DecodeError:
-        return json.loads(text)  # Client names may be invalid UTF-8.
 
 
 def _escape_html(text: bytes) -> bytes:

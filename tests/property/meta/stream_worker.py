@@ -107,7 +107,7 @@ class SimulatedWorker:
     def _role(self, group: Group, peer_id: Peer, *, leader_reachable: bool) -> tuple[str, int]:
         if group.leader == peer_id[0]:
             return "leader", peer_id[0]
-        return "follower" if peer_id in group.members else "outsider", group.leader if leader_reachable else 0
+        return "follower" if peer_id in group.members else "non_member", group.leader if leader_reachable else 0
 
     def _deliver_entries(self, group: Group, position: int) -> None:
         if self._delivered_index < group.compacted_index:

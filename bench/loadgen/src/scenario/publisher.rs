@@ -107,7 +107,7 @@ impl Publisher {
         if !self.writable {
             return Ok(false);
         }
-        if !self.pending_control.is_empty() && self.written % self.burst.unit_bytes() == 0 {
+        if !self.pending_control.is_empty() && self.written.is_multiple_of(self.burst.unit_bytes()) {
             let length = self.conn.try_send(&self.pending_control)?;
             self.pending_control.drain(..length);
             self.writable = self.pending_control.is_empty();

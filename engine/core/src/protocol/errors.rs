@@ -5,49 +5,49 @@
 
 use crate::protocol::quote::push_quoted;
 
-/// A verb that is not one of the protocol, or a payload not followed by CRLF. Closes: Protocol Violation.
+/// An unknown operation, or a payload not followed by CRLF. Closes: Protocol Violation.
 pub const UNKNOWN_PROTOCOL_OPERATION: &str = "Unknown Protocol Operation";
 
-/// Any failed authentication, and any operation before one that is required. Closes: Authentication Failure.
+/// Authentication failed, or an operation preceded a required CONNECT. Closes: Authentication Failure.
 pub const AUTHORIZATION_VIOLATION: &str = "Authorization Violation";
 
-/// No CONNECT in time. Closes: Authentication Timeout.
+/// The client sent no CONNECT within the authentication timeout. Closes: Authentication Timeout.
 pub const AUTHENTICATION_TIMEOUT: &str = "Authentication Timeout";
 
-/// The user's claim has run out. Closes: Authentication Expired.
+/// The user JWT expired. Closes: Authentication Expired.
 pub const USER_AUTHENTICATION_EXPIRED: &str = "User Authentication Expired";
 
-/// The account's claim has run out, or the account was deleted. Closes: Authentication Expired.
+/// The account JWT expired, or the account was deleted. Closes: Authentication Expired.
 pub const ACCOUNT_AUTHENTICATION_EXPIRED: &str = "Account Authentication Expired";
 
 /// The user was revoked while connected. Closes: Credentials Revoked.
 pub const USER_AUTHENTICATION_REVOKED: &str = "User Authentication Revoked";
 
-/// The account could not take the connection; an authorization violation follows and closes.
+/// The account rejected the connection. An authorization violation follows and closes it.
 pub const FAILED_ACCOUNT_REGISTRATION: &str = "Failed Account Registration";
 
-/// The account's limit of connections is reached. Closes: Maximum Account Connections Exceeded.
+/// The account's connection limit was reached. Closes: Maximum Account Connections Exceeded.
 pub const MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED: &str = "maximum account active connections exceeded";
 
-/// The server's limit of connections is reached. Closes: Maximum Connections Exceeded.
+/// The server's connection limit was reached. Closes: Maximum Connections Exceeded.
 pub const MAXIMUM_CONNECTIONS_EXCEEDED: &str = "maximum connections exceeded";
 
-/// The limit of subscriptions is reached. Stays open, unless a lowered limit made it so.
+/// The subscription limit was reached. Stays open, unless caused by lowering the limit.
 pub const MAXIMUM_SUBSCRIPTIONS_EXCEEDED: &str = "maximum subscriptions exceeded";
 
-/// A message is announced larger than allowed. Closes: Maximum Message Payload Exceeded.
+/// The declared message size exceeds max_payload. Closes: Maximum Message Payload Exceeded.
 pub const MAXIMUM_PAYLOAD_VIOLATION: &str = "Maximum Payload Violation";
 
-/// The arguments of an operation are longer than allowed. Closes: Maximum Control Line Exceeded.
+/// An operation's arguments exceed max_control_line. Closes: Maximum Control Line Exceeded.
 pub const MAXIMUM_CONTROL_LINE_EXCEEDED: &str = "maximum control line exceeded";
 
-/// A pedantic connection published to something that is no literal subject. Stays open.
+/// A pedantic client published to an invalid or wildcard subject. Stays open.
 pub const INVALID_PUBLISH_SUBJECT: &str = "Invalid Publish Subject";
 
-/// SUB with a subject that is not valid. Stays open.
+/// SUB with an invalid subject. Stays open.
 pub const INVALID_SUBJECT: &str = "Invalid Subject";
 
-/// Another server announced interest in a subject that is not valid. It closes when it reads this.
+/// A remote server subscribed to an invalid subject. It disconnects when it receives this error.
 pub const INVALID_SUBSCRIPTION: &str = "Invalid Subscription";
 
 /// CONNECT with a protocol other than 0 or 1. Closes: Bad Client Protocol Version.
@@ -62,7 +62,7 @@ pub const STALE_CONNECTION: &str = "Stale Connection";
 /// The TLS handshake did not finish in time. Closes: TLS Handshake Failure.
 pub const SECURE_CONNECTION_TLS_REQUIRED: &str = "Secure Connection - TLS Required";
 
-/// More TLS connections a second than connection_rate_limit allows. Closes: Maximum Connections Exceeded.
+/// The rate of new TLS connections exceeds connection_rate_limit. Closes: Maximum Connections Exceeded.
 pub const CONNECTION_THROTTLING_IS_ACTIVE: &str = "Connection throttling is active. Please try again later.";
 
 /// The connection may not publish to the subject. Stays open.
@@ -83,20 +83,20 @@ pub fn push_permissions_violation_for_subscription(out: &mut Vec<u8>, subject: &
     push_quoted(out, subject);
 }
 
-/// Continues a subscription violation: the subscription named a queue group.
+/// Suffix of a subscription violation: the subscription has a queue group.
 pub fn push_violation_using_queue(out: &mut Vec<u8>, queue: &[u8]) {
     out.extend_from_slice(b" using queue ");
     push_quoted(out, queue);
 }
 
-/// Continues a subscription violation: an existing subscription was taken away.
+/// Suffix of a subscription violation: an existing subscription was removed.
 pub fn push_violation_sid(out: &mut Vec<u8>, sid: &[u8]) {
     out.extend_from_slice(b" (sid ");
     push_quoted(out, sid);
     out.extend_from_slice(b")");
 }
 
-/// Continues a subscription violation: the subject has more tokens than max_sub_tokens.
+/// Suffix of a subscription violation: the subject has more tokens than max_sub_tokens.
 pub const VIOLATION_TOO_MANY_TOKENS: &str = ", too many tokens";
 
 /// Returns the close reason for an error message, or `None` if the connection stays open.

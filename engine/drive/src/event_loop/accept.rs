@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use natsfleet_core::errors::CloseReason;
+use natsfleet_core::protocol::errors::CloseReason;
 
 use crate::event_loop::EventLoop;
 use crate::net::input_blocks::Input;
@@ -102,9 +102,9 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::sync::Arc;
 
-    use natsfleet_core::conn::Admission;
+    use natsfleet_core::connections::Admission;
     use natsfleet_core::engine::{Engine, Settings};
-    use natsfleet_core::event::Event;
+    use natsfleet_core::monitoring::Event;
 
     use super::*;
     use crate::event_loop::shared::Shared;

@@ -105,7 +105,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::sync::Arc;
 
-    use natsfleet_core::conn::Admission;
+    use natsfleet_core::connections::Admission;
     use natsfleet_core::engine::{Engine, Settings};
 
     use super::*;

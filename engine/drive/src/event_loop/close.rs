@@ -2,7 +2,7 @@
 
 use std::io;
 
-use natsfleet_core::errors::CloseReason;
+use natsfleet_core::protocol::errors::CloseReason;
 
 use crate::event_loop::EventLoop;
 use crate::net::input_blocks::Input;

@@ -13,7 +13,7 @@ use crate::net::io_pool::{Completion, IoPool, Job};
 use crate::net::socket::Phase;
 use crate::transport::layers::{Disconnect, BATCH_BYTES};
 
-use natsfleet_core::outbuf::OutBuf;
+use natsfleet_core::transport::outbuf::OutBuf;
 
 /// Smaller output is written inline.
 const OFFLOAD_BYTES_MIN: usize = 32 << 10;
@@ -131,7 +131,7 @@ impl EventLoop {
             self.socket(slot).is_some_and(|io| io.layers.is_none() && !io.wants_write && io.phase == Phase::Open);
         // Large payloads for a single receiver are cheapest to write on the thread that just read them.
         let is_fan_out = self.offload.is_fan_out;
-        let fits = |conn: &natsfleet_core::conn::Conn| {
+        let fits = |conn: &natsfleet_core::connections::Conn| {
             conn.closing().is_none()
                 && conn.out().pending() >= OFFLOAD_BYTES_MIN
                 && (!conn.out().has_borrowed() || (is_fan_out && input.block.is_some()))
@@ -334,7 +334,7 @@ mod tests {
     use std::os::unix::net::UnixStream;
     use std::sync::Arc;
 
-    use natsfleet_core::conn::Admission;
+    use natsfleet_core::connections::Admission;
     use natsfleet_core::engine::{Engine, Settings};
 
     use super::*;

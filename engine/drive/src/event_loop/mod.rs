@@ -21,12 +21,12 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::Instant;
 
-use natsfleet_core::conn::Admission;
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::Engine;
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::outbuf::BORROW_MIN;
+use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_core::role_link::{Throttled, THROTTLED_READ_BYTES};
-use natsfleet_core::s2::CompressionMode;
+use natsfleet_core::transport::outbuf::BORROW_MIN;
+use natsfleet_core::transport::s2::CompressionMode;
 
 use self::accept::LISTENER_TOKEN_BASE;
 use self::backpressure::Backpressure;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_core::engine::Engine;
-use natsfleet_core::event::{Event, EventQueue};
+use natsfleet_core::monitoring::{Event, EventQueue};
 
 use super::EventLoop;
 use crate::sys::{lock, Waker};

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
-use natsfleet_core::stream_input::{runs, Capacity, KIND_BITS, PACKET_RESERVE_BYTES, PUBLISH};
+use natsfleet_core::role_link::stream_input::{runs, Capacity, KIND_BITS, PACKET_RESERVE_BYTES, PUBLISH};
 
 use self::commands::Command;
 use crate::sys::{lock, Waker};

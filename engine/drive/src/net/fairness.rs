@@ -4,7 +4,7 @@
 //! traffic they share a time slice of about `SLICE_NS` per iteration, which bounds the added latency. The slice is
 //! converted to bytes using each connection's measured processing cost.
 
-use natsfleet_core::outbuf::BORROW_MIN;
+use natsfleet_core::transport::outbuf::BORROW_MIN;
 
 use crate::net::input_blocks::BLOCK_BYTES;
 

@@ -14,8 +14,8 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use natsfleet_core::buffer_pool::BufferPool;
-use natsfleet_core::outbuf::OutBuf;
+use natsfleet_core::transport::buffer_pool::BufferPool;
+use natsfleet_core::transport::outbuf::OutBuf;
 
 use crate::net::input_blocks::Block;
 use crate::sys::{lock, receive, IoVecs, Waker};

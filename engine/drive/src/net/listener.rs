@@ -8,7 +8,8 @@ use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use natsfleet_core::conn::{AcceptInfo, Admission};
+use natsfleet_core::connections::Admission;
+use natsfleet_core::monitoring::AcceptInfo;
 
 use crate::sys::random_bytes;
 

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::sync::Arc;
 
-use natsfleet_core::stream_input;
+use natsfleet_core::role_link::stream_input;
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
 use natsfleet_streams::stream::{Address, ApiError, Effects, InboundKind, Stream, CLOCK_STEP_NS};
 

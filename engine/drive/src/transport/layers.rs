@@ -3,9 +3,9 @@
 //! A plain connection has no `Layers`. Input is decoded in the read buffer where possible. The core's output buffer
 //! remains the only backlog: at most one batch is encoded into `wire` at a time.
 
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::s2::{CompressionMode, Writer};
-use natsfleet_core::websocket::{Flate, WsCodec};
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::transport::s2::{CompressionMode, Writer};
+use natsfleet_core::transport::websocket::{Flate, WsCodec};
 
 use crate::tls::{encrypt_batch, TlsSession};
 use crate::transport::s2::S2Session;
@@ -290,7 +290,7 @@ impl Layers {
         let send_close = !std::mem::replace(&mut self.close_sent, true) && !silent && self.frame_remaining == 0;
         if let Some(ws) = self.ws.as_mut().filter(|_| send_close) {
             let (mut frame, mut sealed) = (Vec::new(), Vec::new());
-            natsfleet_core::websocket::close_frame(reason.ws_status(), reason.as_str(), &mut frame);
+            natsfleet_core::transport::websocket::close_frame(reason.ws_status(), reason.as_str(), &mut frame);
             ws.mask_frames(&frame, &mut sealed);
             self.push_control(&sealed);
         }

@@ -2,7 +2,7 @@
 //!
 //! The control plane uses it for the rest of the handshake. It then moves into the connection's `Layers`.
 
-use natsfleet_core::s2::{CompressionMode, Level, Reader, S2Error, Writer};
+use natsfleet_core::transport::s2::{CompressionMode, Level, Reader, S2Error, Writer};
 
 /// Approximate output limit of one read. It may be exceeded by one chunk.
 const READ_BYTES: usize = 256 << 10;

@@ -2,7 +2,7 @@
 //!
 //! The control plane can use it for the handshake. It then moves into the connection's `Layers`.
 
-use natsfleet_core::websocket::{Decoded, Flate, WsCodec, WsError, WsOptions};
+use natsfleet_core::transport::websocket::{Decoded, Flate, WsCodec, WsError, WsOptions};
 
 /// WebSocket state for both directions of a connection.
 #[derive(Debug)]

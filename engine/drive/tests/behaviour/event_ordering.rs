@@ -2,10 +2,11 @@
 
 use std::os::unix::net::UnixStream;
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::Settings;
-use natsfleet_core::errors::CloseReason;
-use natsfleet_core::event::Event;
+use natsfleet_core::monitoring::Event;
+use natsfleet_core::protocol::errors::CloseReason;
+use natsfleet_core::protocol::ConnectOptions;
 use natsfleet_drive::Forwarder;
 
 const ROUNDS: usize = 5_000;

@@ -4,9 +4,10 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::Settings;
-use natsfleet_core::event::Event;
+use natsfleet_core::monitoring::Event;
+use natsfleet_core::protocol::ConnectOptions;
 use natsfleet_drive::{Forwarder, ManualDriver};
 use proptest::prelude::*;
 

@@ -6,8 +6,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use natsfleet_core::conn::{Admission, ConnectOptions};
+use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::Settings;
+use natsfleet_core::protocol::ConnectOptions;
 use natsfleet_drive::Forwarder;
 
 const PAIRS: u64 = 6;

@@ -121,7 +121,7 @@ impl WalFiles for Disk {
     fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError> {
         self.check()?;
         // Every second segment recycles a removed file.
-        let recycled = if segment % 2 == 0 { self.removed.pop() } else { None };
+        let recycled = if segment.is_multiple_of(2) { self.removed.pop() } else { None };
         let mut content = recycled.map_or_else(Vec::new, |(_, file)| file.cached);
         content.resize((bytes as usize).next_multiple_of(CHUNK), 0);
         self.files.insert(segment, File::new(content, self.now_ns));

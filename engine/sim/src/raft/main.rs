@@ -1,4 +1,4 @@
-//! `natsfleet-sim-groups --runs N [--seed S]`: runs N Raft simulations with consecutive seeds, or reproduces one.
+//! `natsfleet-sim-raft --runs N [--seed S]`: runs N Raft simulations with consecutive seeds, or reproduces one.
 
 use std::process::ExitCode;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use natsfleet_sim::raft::{simulate, simulate_operator, Outcome, SimConfig};
 
 const USAGE: &str =
-    "usage: natsfleet-sim-groups [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--trace GROUP] [--operator 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--trace GROUP] [--operator 0|1]";
 
 struct Options {
     runs: u64,
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
             "--seed {seed} --nodes {nodes} --steps {steps} --whole {real_streams} --operator {}",
             u8::from(options.operator)
         );
-        eprintln!("{failure}\nreproduce with: natsfleet-sim-groups {flags}");
+        eprintln!("{failure}\nreproduce with: natsfleet-sim-raft {flags}");
         failed += 1;
         if failed >= 10 {
             break;

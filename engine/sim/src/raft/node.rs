@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use natsfleet_core::hash::siphash;
+use natsfleet_core::collections::hash::siphash;
 use natsfleet_streams::raft::{
     CommittedEntry, GroupId, MultiRaft, Notice, PeerId, RaftConfig, RaftStatus, Ready, SnapshotChunk, SnapshotEvent,
 };

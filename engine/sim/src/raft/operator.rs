@@ -224,7 +224,7 @@ impl Cluster {
                 self.network.send(Packet { from: node.id, to, bytes }, self.now_ns, &mut self.rng);
             }
         }
-        if self.now_ns / STEP_NS % 16 == 0 {
+        if (self.now_ns / STEP_NS).is_multiple_of(16) {
             self.reconcile();
         }
     }

@@ -347,7 +347,7 @@ impl World {
                 self.crash(at, true);
             }
         }
-        if self.now_ns / STEP_NS % 64 == 0 {
+        if (self.now_ns / STEP_NS).is_multiple_of(64) {
             self.retry_membership_changes();
         }
         for change in std::mem::take(&mut self.checker.membership_changes) {

@@ -1,6 +1,6 @@
 //! Stream configuration in JetStream API form, with defaults filled in by the control plane.
 
-use natsfleet_core::mapping::Transform;
+use natsfleet_core::subjects::mapping::Transform;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

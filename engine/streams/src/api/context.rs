@@ -1,6 +1,6 @@
 //! The inputs and the output of one call into a part of a stream.
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 
 use super::{Address, Effects, StreamConfig, StreamSetup};
 

@@ -2,16 +2,16 @@
 //!
 //! The caller drains and reuses these flat buffers, so there is no allocation per message.
 
-use natsfleet_core::stream_output::push_probe;
-pub(crate) use natsfleet_core::stream_output::MessageWriter;
-pub use natsfleet_core::stream_output::{decode_messages, OutgoingMessage};
+use natsfleet_core::role_link::stream_output::push_probe;
+pub(crate) use natsfleet_core::role_link::stream_output::MessageWriter;
+pub use natsfleet_core::role_link::stream_output::{decode_messages, OutgoingMessage};
 
 use super::ApiError;
 
 /// Output accumulated over one or more calls. The caller drains or clears it.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Messages for the forwarding thread, in the format of [`natsfleet_core::stream_output`].
+    /// Messages for the forwarding thread, in the format of [`natsfleet_core::role_link::stream_output`].
     pub outgoing: Vec<u8>,
     /// Records for the stream's next entry ([`crate::entry::EntryBuilder::push_records`]). Only the leader produces
     /// them.

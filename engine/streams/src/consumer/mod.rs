@@ -22,7 +22,7 @@ mod timers;
 
 use std::collections::VecDeque;
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub(crate) use handlers::AckRecord;

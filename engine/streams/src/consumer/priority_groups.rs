@@ -1,6 +1,6 @@
 //! Priority groups: the pinned client and overflow policies.
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 use serde_json::json;
 
 use super::config::PriorityPolicy;

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 
-use natsfleet_core::hash::{seeded_state, SeededState};
-use natsfleet_core::sublist::WildcardTrie;
+use natsfleet_core::collections::hash::{seeded_state, SeededState};
+use natsfleet_core::subjects::sublist::WildcardTrie;
 
 use super::pull::NEVER;
 use super::{Consumer, ConsumerContext};

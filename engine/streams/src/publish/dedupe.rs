@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::hash::BuildHasher;
 
 use hashbrown::HashTable;
-use natsfleet_core::hash::{seeded_state, SeededState};
+use natsfleet_core::collections::hash::{seeded_state, SeededState};
 
 use crate::encoding::binary::{push_string, Reader};
 

@@ -1,6 +1,6 @@
 //! Admits and stores single messages, whether they come from a client, a batch or a source.
 
-use natsfleet_core::subject::has_wildcard;
+use natsfleet_core::subjects::subject::has_wildcard;
 
 use super::counters::{check_counter, counter_payload};
 use super::dedupe::Dedupe;

@@ -12,8 +12,8 @@ mod validation;
 pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
 
-use natsfleet_core::hash::Rng;
-use natsfleet_core::mapping::Transform;
+use natsfleet_core::collections::hash::Rng;
+use natsfleet_core::subjects::mapping::Transform;
 
 use crate::api::{compile_transform, ApiError, ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::Reader;

@@ -1,6 +1,6 @@
 //! Republishing of stored messages.
 
-use natsfleet_core::mapping::Transform;
+use natsfleet_core::subjects::mapping::Transform;
 
 use crate::api::{compile_transform, RepublishConfig, StreamContext};
 use crate::encoding::headers::{push_number, push_with};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 
 use super::eviction::Eviction;
 use super::health::MAX_APPLY_LAG_NS;

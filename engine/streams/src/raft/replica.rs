@@ -3,7 +3,7 @@
 //! This module does no I/O. Messages collect in `Context::outbox` and are sent after the next fsync, so they only
 //! reflect durable state.
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 
 use super::health::CatchUpTarget;
 use super::log::{Entry, EntryType, RaftLog};

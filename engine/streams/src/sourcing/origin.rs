@@ -1,7 +1,7 @@
 //! The origin streams named by `mirror` and `sources`.
 
-use natsfleet_core::hash::{siphash, Rng};
-use natsfleet_core::mapping::Transform;
+use natsfleet_core::collections::hash::{siphash, Rng};
+use natsfleet_core::subjects::mapping::Transform;
 use serde::Deserialize;
 use serde_json::Value;
 

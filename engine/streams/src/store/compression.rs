@@ -4,7 +4,7 @@
 //! [`PART_BYTES`] of the block, so a read decompresses little more than it needs. Parts rely on the checksums of the
 //! records inside.
 
-use natsfleet_core::s2::{decode_block, encode_block, Compressor, Level};
+use natsfleet_core::transport::s2::{decode_block, encode_block, Compressor, Level};
 
 use super::files::{BlockStorage, FileName, StorageError};
 use super::record::BLOCK_HEADER_BYTES;

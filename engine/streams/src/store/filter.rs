@@ -1,6 +1,6 @@
 //! Subject filters for message lookups.
 
-use natsfleet_core::subject;
+use natsfleet_core::subjects::subject;
 
 use super::subjects::SubjectId;
 

@@ -3,7 +3,7 @@
 //! Literal filters follow the per-subject links between messages. Wildcard filters scan the subject IDs in the index
 //! and cache each match result.
 
-use natsfleet_core::subject;
+use natsfleet_core::subjects::subject;
 
 use super::files::BlockStorage;
 use super::filter::Filter;

@@ -4,7 +4,7 @@
 //! keyed by ID.
 
 use hashbrown::HashTable;
-use natsfleet_core::hash::{seeded_state, SeededState};
+use natsfleet_core::collections::hash::{seeded_state, SeededState};
 use std::hash::BuildHasher;
 
 /// ID of an interned subject.

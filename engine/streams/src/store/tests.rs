@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use natsfleet_core::subject;
+use natsfleet_core::subjects::subject;
 use proptest::prelude::*;
 
 use super::*;

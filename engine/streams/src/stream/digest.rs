@@ -3,7 +3,7 @@
 //! The request goes through the Raft log, so every replica hashes the same state: the totals, the consumers, and a
 //! range of messages read back from storage.
 
-use natsfleet_core::hash::siphash;
+use natsfleet_core::collections::hash::siphash;
 
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Message};

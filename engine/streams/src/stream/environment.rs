@@ -1,6 +1,6 @@
 //! The values that every part of a stream reads: settings, clock and role.
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 
 use crate::api::{ClockStep, Effects, StreamConfig, StreamContext, StreamSetup, CLOCK_STEP_NS};
 

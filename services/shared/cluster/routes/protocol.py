@@ -241,11 +241,23 @@ class FieldReader:
 
 
 def json_object(text: bytes) -> dict[str, Any]:
-    """Parse a JSON object, or raise MalformedLineError."""
+    """Parse a JSON object, or raise MalformedLineError. Lone surrogates become U+FFFD, as in nats-server."""
     try:
-        fields = json.loads(text)
+        fields = _replace_surrogates(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise MalformedLineError(f"invalid JSON: {error}") from None
     if not isinstance(fields, dict):
         raise MalformedLineError("expected a JSON object")
     return fields
+
+
+def _replace_surrogates(value: object) -> object:
+    """Return a decoded JSON value whose strings can all be encoded as UTF-8."""
+    match value:
+        case str() if not value.isascii():
+            return value.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+        case list():
+            return [_replace_surrogates(item) for item in value]
+        case dict():
+            return {_replace_surrogates(key): _replace_surrogates(item) for key, item in value.items()}
+    return value

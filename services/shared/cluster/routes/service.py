@@ -13,7 +13,7 @@ import trio
 
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.cluster.routes.actions import Action, ClearInterest, Dial, Drop, ResendInterest, SendLine
-from services.shared.cluster.routes.backoff import RETRY_S, ErrorReporting
+from services.shared.cluster.routes.backoff import RETRY_S
 from services.shared.cluster.routes.dialer import DialTarget, RouteDialer, RouteSettings
 from services.shared.cluster.routes.handshake import (
     CheckPassword,
@@ -27,7 +27,6 @@ from services.shared.cluster.routes.handshake import (
 from services.shared.cluster.routes.handshake_io import (
     HANDSHAKE_TIMEOUT_S,
     HandshakeResult,
-    RouteLayers,
     reject_peer,
     run_handshake,
     run_password_check,
@@ -41,7 +40,6 @@ from services.shared.cluster.routes.pool_connector import PoolConnector
 from services.shared.cluster.routes.protocol import GOSSIP_DEFAULT, MalformedLineError, parse_info
 from services.shared.cluster.routes.reload import diff_routes
 from services.shared.cluster.routes.transport import PeerObserver, RouteTransport
-from services.shared.config.options.cluster import ClusterOptions
 from services.shared.config.urls.routes import parse_route_url
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.telemetry.log import Logger
@@ -66,11 +64,9 @@ class RouteService:
     def __init__(
         self,
         mesh: Mesh,
-        options: ClusterOptions,
+        settings: RouteSettings,
         *,
         transport: RouteTransport,
-        layers: RouteLayers,
-        reporting: ErrorReporting,
         on_change: Callable[[AdvertisedCluster], None],
         log: Logger,
     ) -> None:
@@ -78,7 +74,6 @@ class RouteService:
         self.gateways: PeerObserver | None = None
         self.on_routes: Callable[[], None] = lambda: None
         """Called when a route is established or closed."""
-        settings = RouteSettings(options=options, layers=layers, reporting=reporting)
         self._settings = settings
         self._transport = transport
         self._on_change = on_change
@@ -161,17 +156,8 @@ class RouteService:
         """Announce lame duck mode to all peers."""
         self._apply(self.mesh.enter_lame_duck())
 
-    def reload(
-        self,
-        local: LocalServer,
-        pool_config: PoolConfig,
-        *,
-        options: ClusterOptions,
-        layers: RouteLayers,
-        reporting: ErrorReporting,
-    ) -> None:
+    def reload(self, local: LocalServer, pool_config: PoolConfig, settings: RouteSettings) -> None:
         """Apply reloaded cluster options."""
-        settings = RouteSettings(options=options, layers=layers, reporting=reporting)
         change = diff_routes(old=self._settings.options, new=settings.options, peers=self.mesh.peers)
         self._settings = settings
         self.dialer.reload(settings, removed=change.removed)

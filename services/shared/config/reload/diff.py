@@ -20,9 +20,10 @@ from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
-from services.shared.config.units import SECOND, format_duration, format_float
+from services.shared.config.units import SECOND, format_float
 from services.shared.config.validation import configured_users
 from services.shared.wire.quote import quote
+from services.shared.wire.times import format_go_duration
 
 _GLOBAL_ACCOUNT: Final = "$G"
 _NO_CLUSTER: Final = ClusterOptions(host="")
@@ -216,15 +217,15 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("AllowNonTLS", lambda options: _format_bool(options.allow_non_tls)),
     ("WriteTimeout", lambda options: "" if options.write_timeout == "default" else options.write_timeout),
     ("MaxClosedClients", lambda options: str(options.max_closed_clients)),
-    ("LameDuckDuration", lambda options: format_duration(options.lame_duck_duration_ns)),
-    ("LameDuckGracePeriod", lambda options: format_duration(options.lame_duck_grace_ns)),
+    ("LameDuckDuration", lambda options: format_go_duration(options.lame_duck_duration_ns)),
+    ("LameDuckGracePeriod", lambda options: format_go_duration(options.lame_duck_grace_ns)),
     ("JetStream", lambda options: _format_bool(options.jetstream is not None)),
     ("JetStreamStoreDir", lambda options: options.store_dir if options.jetstream is not None else ""),
     ("JetStreamDomain", lambda options: options.js_domain.name),
     ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
     ("JsAccDefaultDomain", _default_domains),
     ("NoJetStreamStrict", lambda options: _format_bool(not _jetstream(options).strict)),
-    ("SyncInterval", lambda options: format_duration(_jetstream(options).sync_interval_ns)),
+    ("SyncInterval", lambda options: format_go_duration(_jetstream(options).sync_interval_ns)),
     ("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher]),
     ("StreamMaxBufferedSize", lambda options: str(_jetstream(options).max_buffered_bytes)),
     ("StreamMaxBufferedMsgs", lambda options: str(_jetstream(options).max_buffered_messages)),
@@ -290,8 +291,8 @@ def _format_websocket(websocket: WebsocketOptions | None) -> str:
         _format_bool(options.same_origin),
         f"[{' '.join(options.allowed_origins)}]",
         _format_bool(options.compression),
-        format_duration(options.handshake_timeout_ns),
-        format_duration(options.ping_interval_ns),
+        format_go_duration(options.handshake_timeout_ns),
+        format_go_duration(options.ping_interval_ns),
         f"map[{headers}]",
         "<nil>" if tls is None else "<tls>",
     )
@@ -362,7 +363,7 @@ _LOG_LINES: Final[tuple[_Line, ...]] = (
     ("logtime_utc", lambda options: _format_bool(options.log.logtime_utc)),
 )
 _LIMIT_LINES: Final[tuple[_Line, ...]] = (
-    ("ping_interval", lambda options: format_duration(options.ping_interval_ns)),
+    ("ping_interval", lambda options: format_go_duration(options.ping_interval_ns)),
     ("ping_max", lambda options: str(options.ping_max)),
     ("authorization timeout", lambda options: _seconds(_auth_timeout_ns(options))),
     ("max_control_line", lambda options: str(options.max_control_line_bytes)),
@@ -376,7 +377,7 @@ _FILE_LINES: Final[tuple[_Line, ...]] = (
     ("remote_syslog", lambda options: options.log.remote_syslog),
 )
 _LATE_LINES: Final[tuple[_Line, ...]] = (
-    ("write_deadline", lambda options: format_duration(options.write_deadline_ns)),
+    ("write_deadline", lambda options: format_go_duration(options.write_deadline_ns)),
     ("max_traced_msg_len", lambda options: str(options.log.max_traced_msg_len)),
     ("connect_error_reports", lambda options: str(options.connect_error_reports)),
     ("reconnect_error_reports", lambda options: str(options.reconnect_error_reports)),
@@ -421,7 +422,7 @@ def _tls_lines(old: TlsOptions | None, new: TlsOptions | None) -> Iterator[str]:
     if (first_before is None) != (first_after is None):
         yield f"Reloaded: Client TLS handshake first: {_format_bool(first_after is not None)}"
     if (first_before or 0) != (first_after or 0):
-        yield f"Reloaded: Client TLS handshake first fallback delay: {format_duration(first_after or 0)}"
+        yield f"Reloaded: Client TLS handshake first fallback delay: {format_go_duration(first_after or 0)}"
 
 
 def _trusted_proxies(options: Options) -> tuple[str, ...]:

@@ -11,9 +11,9 @@ from typing import Final
 
 from services.shared.config.options.compression import CompressionOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
-from services.shared.config.units import format_duration
 from services.shared.config.urls.leafnodes import redact_leaf_url
 from services.shared.wire.quote import quote
+from services.shared.wire.times import format_go_duration
 
 _NONE: Final = LeafnodesOptions()
 _GLOBAL_ACCOUNT: Final = "$G"
@@ -55,7 +55,7 @@ def leafnode_lines(old: LeafnodesOptions | None, new: LeafnodesOptions | None) -
         ("WriteDeadline", before.write_deadline_ns, after.write_deadline_ns),
     ):
         if old_ns != new_ns:
-            yield f"Reloaded: LeafNode {name} value is: {format_duration(new_ns)}"
+            yield f"Reloaded: LeafNode {name} value is: {format_go_duration(new_ns)}"
     if before.write_timeout != after.write_timeout:
         yield f"Reloaded: LeafNode WriteTimeout value is: {after.write_timeout}"
     if before.tls != after.tls:
@@ -90,4 +90,4 @@ def _remote_lines(old: RemoteOptions, new: RemoteOptions | None) -> Iterator[str
 
 def _format_compression(compression: CompressionOptions) -> str:
     thresholds = compression.rtt_thresholds_ns if compression.mode == "s2_auto" else ()
-    return f"{{{compression.mode} [{' '.join(map(format_duration, thresholds))}]}}"
+    return f"{{{compression.mode} [{' '.join(map(format_go_duration, thresholds))}]}}"

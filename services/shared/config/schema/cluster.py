@@ -25,9 +25,9 @@ from services.shared.config.schema.rules import (
     table,
     write_timeout,
 )
-from services.shared.config.units import format_duration
 from services.shared.config.urls.routes import parse_route_url, redact_route_url
 from services.shared.identity.permissions import Permissions
+from services.shared.wire.times import format_go_duration
 
 POOL_SIZE_MAX: Final = 64
 """Maximum routes per peer. Each one uses resources on both servers."""
@@ -118,7 +118,7 @@ def _retries(entry: Entry) -> int:
 def _ping_interval(entry: Entry) -> int:
     interval = duration(entry)
     if interval > ROUTE_PING_INTERVAL_MAX_NS:
-        longest = format_duration(ROUTE_PING_INTERVAL_MAX_NS)
+        longest = format_go_duration(ROUTE_PING_INTERVAL_MAX_NS)
         text = f"Cluster 'ping_interval' will reset to {longest} which is the max for routes"
         entry.context.diagnostics.warn_value(text, at=entry.value.at)
     return interval

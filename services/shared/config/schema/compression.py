@@ -11,8 +11,9 @@ from services.shared.config.errors import ValidationError
 from services.shared.config.nested_fields import apply_fields
 from services.shared.config.options.compression import DEFAULT_RTT_THRESHOLDS_NS, CompressionOptions
 from services.shared.config.schema.rules import Entry, as_list, as_string, go_type, read_block, string, table
-from services.shared.config.units import DurationError, format_duration, parse_duration_ns
+from services.shared.config.units import DurationError, parse_duration_ns
 from services.shared.wire.quote import quote
+from services.shared.wire.times import format_go_duration
 
 _THRESHOLDS_MAX: Final = 4
 _MODE_ALIASES: Final = {
@@ -57,7 +58,7 @@ def check_compression(options: CompressionOptions) -> None:
     if options.mode != "s2_auto":
         return
     thresholds = options.rtt_thresholds_ns
-    formatted = f"[{' '.join(format_duration(threshold) for threshold in thresholds)}]"
+    formatted = f"[{' '.join(format_go_duration(threshold) for threshold in thresholds)}]"
     highest = 0
     for threshold in thresholds:
         if 0 < threshold < highest:

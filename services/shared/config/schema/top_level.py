@@ -32,7 +32,8 @@ from services.shared.config.schema.rules import (
 )
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import ConfigMap
-from services.shared.config.units import SECOND, DurationError, format_duration, parse_duration_ns
+from services.shared.config.units import SECOND, DurationError, parse_duration_ns
+from services.shared.wire.times import format_go_duration
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.pushed_accounts import ReadStoredJwts
@@ -245,7 +246,7 @@ def _strict_duration(entry: Entry) -> int:
 def _lame_duck_duration(entry: Entry) -> int:
     duration_ns = _strict_duration(entry)
     if duration_ns < _LAME_DUCK_MIN_NS:
-        raise entry.error(f"invalid lame_duck_duration of {format_duration(duration_ns)}, minimum is 30 seconds")
+        raise entry.error(f"invalid lame_duck_duration of {format_go_duration(duration_ns)}, minimum is 30 seconds")
     return duration_ns
 
 

@@ -70,7 +70,7 @@ class Router:
             Handover(
                 cid=self.engine.next_cid(),
                 account=account,
-                permit=None,
+                permissions=None,
                 verbose=False,
                 pedantic=False,
                 echo=True,
@@ -80,9 +80,9 @@ class Router:
                 subs_max=100,
                 ping_interval_ns=0,
                 first_pong_info=b"",
-                about=json.dumps(METADATA).encode() if account == APP else b"",
+                metadata=json.dumps(METADATA).encode() if account == APP else b"",
                 system=account == SYSTEM,
-                connect_within_ns=None,
+                auth_timeout_ns=None,
             )
         )
 

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.shared.config.units import DurationError, format_duration, format_float, parse_duration_ns
+from services.shared.config.units import DurationError, format_float, parse_duration_ns
+from services.shared.wire.times import format_go_duration
 
 SECOND = 1_000_000_000
 
@@ -71,12 +72,12 @@ def test_invalid_duration_errors_match_go(text: str, reason: str) -> None:
     ],
 )
 def test_format_duration(duration_ns: int, text: str) -> None:
-    assert format_duration(duration_ns) == text
+    assert format_go_duration(duration_ns) == text
 
 
 @given(st.integers(-(2**63), 2**63 - 1))
 def test_durations_round_trip(duration_ns: int) -> None:
-    assert parse_duration_ns(format_duration(duration_ns)) == duration_ns
+    assert parse_duration_ns(format_go_duration(duration_ns)) == duration_ns
 
 
 @pytest.mark.parametrize(("value", "text"), [(2.0, "2"), (1.5, "1.5"), (60.0, "60"), (1e21, "1e+21"), (0.25, "0.25")])

@@ -48,7 +48,7 @@ fn expect_subscribe(permissions: &Permissions, allowed: &[&str], denied: &[&str]
 
 #[test]
 fn permissions_match_vectors() {
-    for row in parse_rows(include_str!("../../../../../spec/subjects/permits.txt"), 5) {
+    for row in parse_rows(include_str!("../../../../../spec/subjects/permissions.txt"), 5) {
         let [direction, allow, deny, request, want] = row[..] else { unreachable!() };
         let allow = (allow != "-").then(|| parse_list(allow));
         let deny = parse_list(deny);

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use natsfleet_core::stream_input;
+use natsfleet_core::role_link::stream_input;
 use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::stream::{ApiError, InboundKind};
@@ -92,7 +92,7 @@ impl StreamWorker {
         let mut files = WalDir::open(&node.directory.join("log"), node.keys.clone())?;
         let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
         let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
-        let seed = natsfleet_core::hash::Rng::new(clock.wall_ns() as u64).next_u64();
+        let seed = natsfleet_core::collections::hash::Rng::new(clock.wall_ns() as u64).next_u64();
         let settings = RaftConfig {
             sync_interval_ns: node.sync_interval.as_nanos() as u64,
             segment_bytes: wal_size.segment_bytes,

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::Duration;
 
-use natsfleet_core::stream_input::{Record, KIND_BITS, PACKET};
-use natsfleet_core::stream_output::decode_messages;
+use natsfleet_core::role_link::stream_input::{Record, KIND_BITS, PACKET};
+use natsfleet_core::role_link::stream_output::decode_messages;
 use natsfleet_streams::entry::EntryBuilder;
 use natsfleet_streams::stream::{Effects, InboundKind};
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use natsfleet_core::hash::Rng;
+use natsfleet_core::collections::hash::Rng;
 use serde_json::json;
 
 use super::{config, setup, Harness};
