@@ -1,8 +1,9 @@
 """The accepted differences from nats-server. Every other difference is a finding.
 
-Two more are not generated, because the states diverge afterwards:
+Three more are not generated, because the states diverge afterwards:
 
 - An update to `"republish": {}`. nats-server accepts it and then stores each message endlessly; natsfleet rejects it.
+- `Nats-Expected-Last-Msg-Id` on a cluster. nats-server treats a mismatch as a write error and the stream stops responding.
 - A restart of all nodes with a replicated memory stream. Only natsfleet keeps the messages.
 """
 

@@ -103,6 +103,8 @@ class _Builder:
         payload = self.pick(["", "one", "x" * 40])
         if self.stream_fields.get("allow_msg_counter") and not self.one_in(6):
             payload, headers = "", {"Nats-Incr": "+2"} | headers
+        if self.nodes > 1:
+            headers.pop("Nats-Expected-Last-Msg-Id", None)  # See accepted.py.
         self.add(Publish(self.pick(fields.SUBJECTS), payload, headers, fast))
 
     def publish(self) -> None:
