@@ -62,7 +62,9 @@ def _mask(value: Json) -> Json:
         elif isinstance(field, dict | list):
             value[key] = _mask(field)
     if "config" in value:
-        value.pop("cluster", None)  # Placement and elections are random.
+        # Placement and elections are random. Outside stream info, nats-server counts only the leader's consumers.
+        if value.pop("cluster", {}).get("name") and not value.get("type", "").endswith("stream_info_response"):
+            value.get("state", {}).pop("consumer_count", None)
         correct_stream_state(value.get("state", {}))
     for key in ("sources", "alternates"):
         if value.get(key) and "state" in value:
