@@ -33,7 +33,7 @@ class LeafPeer(RoutePeer):
     def __init__(self, stream: trio.SocketStream) -> None:
         super().__init__(stream)
         self.connect_info: dict[str, Any] = {}
-        self.read_gateway_info: list[bytes] = []
+        self.initial_interest: list[bytes] = []
 
     async def send_connect(self, **overrides: Any) -> None:
         connect = {"name": "raw", "version": VERSION, "headers": True} | overrides
@@ -45,7 +45,7 @@ class LeafPeer(RoutePeer):
         line = await self.line()
         assert line.startswith(b"INFO "), line
         self.connect_info = json.loads(line[5:])
-        self.read_gateway_info = await self.read_until_pong()
+        self.initial_interest = await self.read_until_pong()
 
 
 @asynccontextmanager

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ast
 import datetime
+import re
 import subprocess
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -93,5 +94,5 @@ def module_name(path: str) -> str:
 
 
 def without_rust_tests(source: str) -> str:
-    """Return the Rust source that precedes its `#[cfg(test)]` module."""
-    return source.partition("\n#[cfg(test)]\nmod ")[0]
+    """Return the Rust source that precedes its inline `#[cfg(test)]` module."""
+    return re.split(r"\n#\[cfg\(test\)\]\n(?:pub\S* )?mod \w+ \{", source)[0]

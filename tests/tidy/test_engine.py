@@ -1,4 +1,4 @@
-"""Check that the engine's sans-IO crates contain no I/O, panics or unsafe code.
+"""Check that the engine's sans-IO crates contain no I/O, panics or unsafe code, and that no crate has import cycles.
 
 Clippy enforces safety comments elsewhere.
 """
@@ -6,7 +6,10 @@ Clippy enforces safety comments elsewhere.
 from __future__ import annotations
 
 import re
+from graphlib import TopologicalSorter
 from typing import Final
+
+import pytest
 
 from tests.tidy.repository import forbid, paths, text, without_rust_tests
 
@@ -54,3 +57,28 @@ def test_core_and_simulation_are_sans_io() -> None:
 
 def test_core_has_no_unwrap_or_panic() -> None:
     forbid("core-panics", find_matches(PANICS, [*CORE, *STREAMS]))
+
+
+def imported_modules(source: str, *, depth: int) -> set[str]:
+    """Return the top-level names of its own crate that a module `depth` levels below the root refers to."""
+    root = rf"(?:crate::|(?:super::){{{depth}}})"
+    groups = [re.sub(r"::(?:\w+|\{[^{}]*\})", "", group) for group in re.findall(root + r"\{([^;]*)\};", source)]
+    return {*re.findall(root + r"(\w+)", source), *re.findall(r"\w+", " ".join(groups))}
+
+
+def test_imports_are_found_in_every_form() -> None:
+    source = "use crate::{a::{X, Y}, b}; use super::super::c::Z; use super::sibling; crate::d::call();"
+    assert imported_modules(source, depth=2) == {"a", "b", "c", "d"}
+
+
+@pytest.mark.parametrize("crate", ["core", "streams", "drive"])
+def test_top_level_modules_have_no_import_cycle(crate: str) -> None:
+    imports: dict[str, set[str]] = {}
+    for path in paths(f"engine/{crate}/src", suffix=".rs"):
+        module = path.removesuffix(".rs").removesuffix("/mod").split("/")[3:]
+        if "tests" not in module:
+            imports.setdefault(module[0], set()).update(
+                imported_modules(read_code(path), depth=len(module)) - {module[0]}
+            )
+    assert set().union(*imports.values()) <= imports.keys(), "a re-export of lib.rs would hide a cycle"
+    TopologicalSorter(imports).prepare()  # Raises CycleError.

@@ -64,9 +64,9 @@ async def test_hub_sends_account_and_interest(shared_server: StartServer, login:
         await leaf.join()
         assert leaf.connect_info["connect_info"] is True and leaf.connect_info["remote_account"] == "X"
         assert "nonce" not in leaf.connect_info
-        loops = [line for line in leaf.read_gateway_info if line.startswith(b"LS+ $LDS.")]
+        loops = [line for line in leaf.initial_interest if line.startswith(b"LS+ $LDS.")]
         assert len(loops) == 1 and len(loops[0]) == len("LS+ $LDS.") + 22
-        assert b"LS+ wanted.here" in leaf.read_gateway_info and b"LS+ wanted.q g 1" in leaf.read_gateway_info
+        assert b"LS+ wanted.here" in leaf.initial_interest and b"LS+ wanted.q g 1" in leaf.initial_interest
 
 
 async def test_empty_connect_is_accepted_without_auth(shared_server: StartServer) -> None:
@@ -174,7 +174,7 @@ async def test_no_echo_to_origin_cluster(shared_server: StartServer, login: Dial
 async def test_own_loop_subject_closes_connection(shared_server: StartServer) -> None:
     async with leaf_peer(shared_server(CONFIG)) as leaf:
         await leaf.join()
-        loop_interest = next(line for line in leaf.read_gateway_info if line.startswith(b"LS+ $LDS."))
+        loop_interest = next(line for line in leaf.initial_interest if line.startswith(b"LS+ $LDS."))
         await leaf.send(loop_interest + b"\r\n")
         assert await leaf.read_until_closed() == [
             b"-ERR 'Loop detected for leafnode account=\"X\". Delaying attempt to reconnect for 30s'"
@@ -308,7 +308,7 @@ async def test_mapping_sources_are_advertised(server_kind: ServerKind) -> None:
     config = OPEN + "mappings { m.in: m.out }\n"
     async with running_server(server_kind, config=config) as server, leaf_peer(server) as leaf:
         await leaf.join()
-        assert b"LS+ m.in" in leaf.read_gateway_info
+        assert b"LS+ m.in" in leaf.initial_interest
 
 
 async def test_min_version(server_kind: ServerKind) -> None:
@@ -490,7 +490,7 @@ async def test_gateway_reply_prefix_is_subscribed(shared_server: StartServer) ->
     async with leaf_peer(shared_server(GATEWAY_CONFIG + system)) as leaf:
         await leaf.join()
         prefixes = (b"LS+ _GR_", b"LS+ $GR")
-        assert [line for line in leaf.read_gateway_info if line.startswith(prefixes)] == [b"LS+ _GR_.>"]
+        assert [line for line in leaf.initial_interest if line.startswith(prefixes)] == [b"LS+ _GR_.>"]
 
 
 async def test_reply_restores_gateway_prefix(server_kind: ServerKind, login: Dial) -> None:

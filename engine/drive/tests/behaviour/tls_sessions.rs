@@ -121,7 +121,7 @@ fn resumed_session_keeps_peer_certificate() {
 fn verify_requires_trusted_certificate() {
     let authority = Authority::new();
     let other_ca = Authority::new();
-    let stranger = other_ca.client("mallory");
+    let untrusted = other_ca.client("mallory");
     let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
     for client in both_versions() {
         let error = connected(&authority, &spec, &client).unwrap_err();
@@ -129,7 +129,7 @@ fn verify_requires_trusted_certificate() {
         let known = ClientSpec { identity: Some(authority.client("alice")), ..client.clone() };
         let (_, session) = connected(&authority, &spec, &known).unwrap();
         assert_eq!(session.peer_certificates_der().len(), 1);
-        let unknown = ClientSpec { identity: Some(stranger.clone()), ..client.clone() };
+        let unknown = ClientSpec { identity: Some(untrusted.clone()), ..client.clone() };
         let error = connected(&authority, &spec, &unknown).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -241,9 +241,9 @@ fn first_matching_certificate_is_selected() {
                 connected(&authority, &spec, &ClientSpec { server_name, ..ClientSpec::new(versions) }).unwrap();
             assert_eq!(client.peer_certificates().unwrap()[0], der_of(&certificates[index].0));
         }
-        let stranger = ClientSpec { server_name: "z.example", ..ClientSpec::new(versions) };
+        let untrusted = ClientSpec { server_name: "z.example", ..ClientSpec::new(versions) };
         let mut session = TlsServer::build(&spec).unwrap().accept().unwrap();
-        let mut client = stranger.connect(&authority.ca_pem);
+        let mut client = untrusted.connect(&authority.ca_pem);
         session.receive(&client_output(&mut client)).unwrap();
         let seen = client_input(&mut client, &session_output(&mut session)).unwrap_err();
         assert!(format!("{seen:?}").contains("a.example"), "client should reject the fallback certificate: {seen:?}");

@@ -1,5 +1,5 @@
 //! Measures the per-message forwarding cost without sockets: `cargo run --release -p natsfleet-core --example
-//! forwarding_pace`.
+//! forwarding_rate`.
 
 use std::hint::black_box;
 use std::time::Instant;
