@@ -121,6 +121,8 @@ def _build_decoder(annotation: Any, mode: _Mode) -> _Decoder:
         return partial(_decode_choice, args, next((item for item in markers if isinstance(item, Choice)), Choice()))
     if origin in (list, tuple):  # the elements of a tuple must have one type
         return partial(_decode_array, origin, _build_decoder(args[0], mode), go_type)
+    if mode is _Mode.INTERNAL and kind == dict[str, str]:
+        return _decode_stored_metadata
     if origin is dict:
         return partial(_decode_map, _build_decoder(args[1], mode), go_type)
     if issubclass(kind, Struct):
@@ -199,6 +201,14 @@ def _decode_map(element: _Decoder, go_type: str, value: Any, path: str) -> JsonO
     if not isinstance(value, dict):
         raise _type_error(value, path, go_type)
     return {key: element(item, path) for key, item in value.items()}
+
+
+def _decode_stored_metadata(value: object, path: str) -> dict[str, str]:
+    """Convert any JSON value to a map of strings. Format 1 stores hold the unchecked metadata of restored consumers."""
+    if not value:
+        return {}
+    entries = value if isinstance(value, dict) else {"": value}
+    return {key: (item or "") if isinstance(item, str | None) else json.dumps(item) for key, item in entries.items()}
 
 
 def _decode_scalar(kind: type, go_type: str, value: Any, path: str) -> Any:

@@ -7,7 +7,8 @@ from typing import Annotated, Literal
 import pytest
 from msgspec import field
 
-from services.jetstream_node.schema.decoding import decode, decode_optional, is_empty
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.decoding import decode, decode_optional, from_json, is_empty
 from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import Choice, Duration, Int32, Time, Uint64, Verbatim
@@ -87,3 +88,11 @@ def test_optional_body_may_be_non_json() -> None:
 
 def test_empty_object_counts_as_empty() -> None:
     assert [is_empty(body) for body in (b"", b"{}", b" { } ", b'{"a":1}', b"x")] == [True, True, True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("stored", "expected"),
+    [({"a": "x", "b": None, "c": [1]}, {"a": "x", "b": "", "c": "[1]"}), ("text", {"": "text"}), ([], {}), (None, {})],
+)
+def test_restored_consumer_metadata_of_any_type_loads(stored, expected):
+    assert from_json({"metadata": stored}, ConsumerConfig).metadata == expected
