@@ -219,17 +219,17 @@ def natsfleet_outcome(options: Options, connect: str | None) -> tuple[str, str, 
     """Return natsfleet's result for a CONNECT, in the same form."""
     directory = compile_directory(options, synthetic_secret="a1B2c3D4")
     nonce = b"sJhy2Ohtc3T10-0" if directory.nonce_required else b""
-    facts = AuthContext(
+    context = AuthContext(
         listener=ListenerKind.CLIENT, connection_type=ConnectionType.STANDARD, nonce=nonce, remote_ip="127.0.0.1"
     )
     if connect is None:
-        verdict = authenticate_without_connect(context=facts, directory=directory)
+        verdict = authenticate_without_connect(context=context, directory=directory)
     else:
         try:
             connect_options = parse_connect_options(_fill_template(connect, nkeys.sign(SEED, nonce)))
         except MalformedConnectError:
             return "", "Protocol Violation", "", ""
-        verdict = authenticate(connect_options=connect_options, context=facts, directory=directory)
+        verdict = authenticate(connect_options=connect_options, context=context, directory=directory)
     match verdict:
         case CheckPassword(hash=stored, password=password, on_success=then, on_failure=otherwise):
             final: Authorized | Rejected = then if matches_bcrypt(stored=stored, provided=password) else otherwise

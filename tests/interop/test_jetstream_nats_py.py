@@ -35,11 +35,11 @@ async def test_pull_consumer_fetch_and_ack(server: Server) -> None:
         messages = await consumer.fetch(10)
         assert [message.data for message in messages] == [str(number).encode() for number in range(10)]
         for message in messages[:-1]:
-            await message.ack_sync()
+            await message.ack_sync(timeout=5)
         await messages[-1].nak()
         redelivered = (await consumer.fetch(1))[0]
         assert (redelivered.metadata.sequence.stream, redelivered.metadata.num_delivered) == (10, 2)
-        await redelivered.ack_sync()
+        await redelivered.ack_sync(timeout=5)
         with pytest.raises(nats.errors.TimeoutError):
             await consumer.fetch(1, timeout=0.2)
         info = await consumer.consumer_info()
@@ -54,7 +54,9 @@ async def test_push_consumer_delivers_in_order(server: Server) -> None:
         for number in range(200):
             await context.publish("py.pushed", str(number).encode())
         ordered = await context.subscribe("py.pushed", ordered_consumer=True)
-        assert [(await ordered.next_msg()).data for _ in range(200)] == [str(number).encode() for number in range(200)]
+        assert [(await ordered.next_msg(timeout=5)).data for _ in range(200)] == [
+            str(number).encode() for number in range(200)
+        ]
         received: asyncio.Queue[bytes] = asyncio.Queue()
 
         async def on_message(message: nats.aio.msg.Msg) -> None:
@@ -75,7 +77,7 @@ async def test_work_queue_removes_acked_messages(server: Server) -> None:
         await asyncio.gather(*(context.publish("py.work", b"x") for _ in range(50)))
         consumer = await context.pull_subscribe("py.work", durable="worker")
         for message in await consumer.fetch(50):
-            await message.ack_sync()
+            await message.ack_sync(timeout=5)
         assert (await context.stream_info("PY_WORK")).state.messages == 0
         with pytest.raises(APIError, match="multiple non-filtered consumers not allowed on workqueue stream"):
             await context.add_consumer("PY_WORK", ConsumerConfig(durable_name="second", ack_policy=AckPolicy.EXPLICIT))

@@ -177,14 +177,19 @@ async def test_prometheus_scrapes_a_cluster(tmp_path: Path) -> None:
             rows = (await call_api("query", query=query))["result"]
             return {row["metric"].get("server_name", ""): float(row["value"][1]) for row in rows}
 
-        async def are_up() -> bool:
-            return await value("count(up == 1)") == {"": 4}
+        async def wait_for(query: str, expected: dict[str, float]) -> None:
+            """A scrape that times out marks its series as stale until the next one."""
 
-        await eventually(are_up, within_s=20, what="all targets to be up")
-        query_template = "natsfleet_{} * on(instance) group_left(server_name) natsfleet_server_info"
-        assert await value(query_template.format("connections")) == {"n1": 0, "n2": 1}
-        assert await value("sum(gnatsd_varz_connections)") == {"": 1}
-        assert await value('count(natsfleet_process_cpu_seconds_total{role="router"} > 0)') == {"": 2}
+            async def matches() -> bool:
+                return await value(query) == expected
+
+            await eventually(matches, within_s=20, what=f"{query} to return {expected}")
+
+        await wait_for("count(up == 1)", {"": 4})
+        by_server = "natsfleet_connections * on(instance) group_left(server_name) natsfleet_server_info"
+        await wait_for(by_server, {"n1": 0, "n2": 1})
+        await wait_for("sum(gnatsd_varz_connections)", {"": 1})
+        await wait_for('count(natsfleet_process_cpu_seconds_total{role="router"} > 0)', {"": 2})
 
 
 @asynccontextmanager

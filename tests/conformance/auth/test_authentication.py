@@ -111,8 +111,9 @@ async def test_first_operation_must_be_connect(shared_server: StartServer, dial:
 
 
 async def test_auth_timeout_is_configurable(shared_server: StartServer, dial: Dial) -> None:
-    c = await dial(shared_server("authorization { user: u, password: p, timeout: 1 }"))
+    server = shared_server("authorization { user: u, password: p, timeout: 1 }")
     started = trio.current_time()
+    c = await dial(server)
     await c.expect_err_and_close("Authentication Timeout")
     assert trio.current_time() - started > 0.8
 

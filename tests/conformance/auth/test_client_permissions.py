@@ -21,6 +21,8 @@ authorization {
         subscribe: { allow: ["jobs dev", "tasks v1.*", "free", "free named"], deny: ["free blocked"] } } }
     { user: once, password: p, permissions: { subscribe: ["svc.>"], allow_responses: true } }
     { user: twice, password: p, permissions: {
+        publish: ["always"], subscribe: ["svc.>"], allow_responses: { max: 2, expires: "1m" } } }
+    { user: expiring, password: p, permissions: {
         publish: ["always"], subscribe: ["svc.>"], allow_responses: { max: 2, expires: "400ms" } } }
     { user: unlimited, password: p, permissions: {
         subscribe: ["svc.>"], allow_responses: { max: -1, expires: "-1s" } } }
@@ -162,7 +164,7 @@ async def test_allow_responses_max(root: RawClient, connect_as: Dial) -> None:
 
 
 async def test_allow_responses_expiry(root: RawClient, connect_as: Dial) -> None:
-    c = await connect_as("twice")
+    c = await connect_as("expiring")
     await c.subscribe("svc.late")
     await root.send(b"PUB svc.late reply.late 0\r\n\r\n")
     await c.expect(b"MSG svc.late 1 reply.late 0\r\n\r\n")

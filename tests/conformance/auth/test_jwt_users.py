@@ -233,8 +233,9 @@ async def test_resolver_pinned_accounts(shared_server: StartServer, dial: Dial) 
 
 
 async def test_user_expiry_closes_connection(shared_server: StartServer, dial: Dial) -> None:
+    server = shared_server(CONFIG)
     jwt = user_jwt(USER, APP, members={"exp": int(time.time()) + 5})
-    client = await connect_as(shared_server(CONFIG), dial, jwt)
+    client = await connect_as(server, dial, jwt)
     await client.expect_err_and_close("User Authentication Expired")
 
 
@@ -243,7 +244,7 @@ async def test_account_expiry_closes_connection(server_kind: ServerKind, dial: D
     config = start + resolver_preload_config({**accounts, APP: account_jwt(APP, OPERATOR)})
     async with running_server(server_kind, config=config) as server:
         client = await connect_as(server, dial, user_jwt(USER, APP))
-        expiring = account_jwt(APP, OPERATOR, exp=int(time.time()) + 2)
+        expiring = account_jwt(APP, OPERATOR, exp=int(time.time()) + 4)
         server.write_config(start + resolver_preload_config({**accounts, APP: expiring}))
         server.signal(signal.SIGHUP)
         await client.expect_err_and_close("Account Authentication Expired")

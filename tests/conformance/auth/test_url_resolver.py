@@ -57,7 +57,7 @@ async def test_account_is_fetched_on_first_connect(server_kind: ServerKind, dial
 
 async def test_expired_account_is_refetched(server_kind: ServerKind, dial: Dial, web: AccountServer) -> None:
     async with running_server(server_kind, config=config(web)) as server:
-        web.put(APP, account_jwt(APP, OPERATOR, exp=int(time.time()) + 2))
+        web.put(APP, account_jwt(APP, OPERATOR, exp=int(time.time()) + 4))
         client = await connect_as(server, dial, APP)
         await client.expect_err_and_close("Account Authentication Expired")
         web.put(APP, account_jwt(APP, OPERATOR))

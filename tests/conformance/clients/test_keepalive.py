@@ -21,30 +21,32 @@ def fast_ping_server(shared_server: StartServer) -> Server:
 
 async def test_server_pings_about_two_seconds_after_connect(server: Server, dial: Dial) -> None:
     c = await dial(server)
+    started = trio.current_time()
     c.answers_pings = False
     await c.send(b'CONNECT {"verbose":false}\r\nPING\r\n')
     await c.expect(b"PONG\r\n")
-    connected = trio.current_time()
     await c.expect_ping(within_s=8)
-    assert trio.current_time() - connected > 1.5
+    assert trio.current_time() - started > 1.5
 
 
 async def test_server_pings_sooner_with_a_shorter_interval(fast_ping_server: Server, dial: Dial) -> None:
+    started = trio.current_time()
     c = await dial(fast_ping_server)
     c.answers_pings = False
     await c.send(b'CONNECT {"verbose":false}\r\n')
-    connected = trio.current_time()
     await c.expect_ping(within_s=1.9)
-    assert trio.current_time() - connected > 0.2
+    assert trio.current_time() - started > 0.2
 
 
-async def test_responsive_client_stays_connected(fast_ping_server: Server, dial: Dial) -> None:
-    c = await dial(fast_ping_server)
+async def test_responsive_client_stays_connected(shared_server: StartServer, dial: Dial) -> None:
+    ping_max = 8
+    c = await dial(shared_server(f'ping_interval: "250ms"\nping_max: {ping_max}'))
     c.answers_pings = False
     await c.send(b'CONNECT {"verbose":false}\r\n')
-    for _ in range(5):
+    for _ in range(ping_max + 3):
         await c.expect_ping()
         await c.send(b"PONG\r\n")
+    c.answers_pings = True
     await c.ping_pong()
 
 

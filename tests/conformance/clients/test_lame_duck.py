@@ -14,7 +14,7 @@ from tests.kit.servers import Server, ServerKind, running_server
 
 CONFIG = """
 lame_duck_duration: "30s"
-lame_duck_grace_period: "1s"
+lame_duck_grace_period: "3s"
 """
 
 
@@ -23,14 +23,14 @@ async def test_clients_are_notified_then_closed(server_kind: ServerKind, dial: D
         client, old = await dial(server), await dial(server)
         await client.connect(protocol=1)
         await old.connect(protocol=0)
+        started = trio.current_time()
         server.signal(signal.SIGUSR2)
         info = await client.expect_info(ldm=True)
         assert "connect_urls" not in info
-        started = trio.current_time()
         await old.ping_pong()
         await client.expect_closed(within_s=15)
         await old.expect_closed(within_s=15)
-        assert trio.current_time() - started > 0.5
+        assert trio.current_time() - started > 2.5
         assert await trio.to_thread.run_sync(server.wait_exit) == 0
 
 

@@ -8,6 +8,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from tests.conformance.clients.test_tls import paused_until_client_waits
 from tests.conftest import StartServer
 from tests.kit import monitoring
 from tests.kit.certificates import Certificate, CertificateAuthority
@@ -202,13 +203,15 @@ async def test_header_precedes_tls(
         }}""",
         monitoring=True,
     )
-    client = await connect_with_header(server, V1_HEADER)
     if first == "false":
+        client = await connect_with_header(server, V1_HEADER)
         await client.read_initial_info()
         assert "client_ip" not in client.info
         await client.start_tls(authority.client_context())
     else:
-        await client.start_tls(authority.client_context())
+        async with paused_until_client_waits(server):
+            client = await connect_with_header(server, V1_HEADER)
+            await client.start_tls(authority.client_context())
         await client.read_initial_info()
         assert client.info["client_ip"] == "192.0.2.7"
     await client.connect(protocol=1)

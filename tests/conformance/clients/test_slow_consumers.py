@@ -175,20 +175,21 @@ async def test_write_deadline_resets_after_each_flush(server_kind: ServerKind, l
 
 
 async def test_retry_policy_allows_recovery(server_kind: ServerKind, login: Dial) -> None:
-    config = 'write_deadline: "300ms", write_timeout: retry'
+    # The subscriber must start reading within one deadline of the detection, or the server closes it.
+    config = 'write_deadline: "2s", write_timeout: retry'
     async with running_server(server_kind, config=config, monitoring=True, args=["-D"]) as server:
         slow, publisher = await slow_subscriber(server, "slow.again"), await login(server)
         await publish_backlog(publisher, "slow.again", count=12)
-        await expect_slow_consumer_log(server, deadline_line("Detected", "300ms"))
+        await expect_slow_consumer_log(server, deadline_line("Detected", "2s"))
         total = 12 * len(b"MSG slow.again 1 1000000\r\n\r\n") + 12_000_000
         assert await read_throttled(slow, bytes_per_s=1 << 30, at_most=total) >= total, (
             "the whole backlog must be delivered"
         )
         recovered = r"Slow Consumer Recovered: Flush took \d+\.\d{3}s with \d+ chunks of \d+ total bytes\."
-        state = deadline_line("State", "300ms")
+        state = deadline_line("State", "2s")
         await eventually(lambda: "Recovered" in server.log_text(), what="the recovery")
         between = [state] * (len(get_slow_consumer_lines(server)) - 2)
-        await expect_slow_consumer_log(server, deadline_line("Detected", "300ms"), *between, recovered)
+        await expect_slow_consumer_log(server, deadline_line("Detected", "2s"), *between, recovered)
         page = (await monitoring.get(server, "/varz")).json()
         assert (page["slow_consumers"], page["write_timeout"]) == (1 + len(between), "retry")
         await slow.aclose()

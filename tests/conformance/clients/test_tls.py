@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 
 from tests.conftest import Dial, StartServer
 from tests.kit.certificates import Certificate, CertificateAuthority
@@ -47,6 +52,28 @@ async def read_initial_bytes(server: Server, *, seconds: float) -> bytes:
         return await client.receive_raw(within_s=seconds)
     finally:
         await client.aclose()
+
+
+@asynccontextmanager
+async def paused_until_client_waits(server: Server) -> AsyncIterator[None]:
+    """Pause the server until the block waits for a response.
+
+    `handshake_first: auto` allows only 50 ms for the ClientHello, so it must be queued before the server accepts.
+    """
+    pids = server.descendants()
+
+    async def resume() -> None:
+        try:
+            await trio.testing.wait_all_tasks_blocked(cushion=0.1)
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(resume)
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
 
 
 async def test_plaintext_info_precedes_tls(tls_server: Dial, dial: Dial, authority: CertificateAuthority) -> None:
@@ -121,17 +148,18 @@ async def test_handshake_first_auto_accepts_both_orders(
     tls_server: Dial, dial: Dial, authority: CertificateAuthority
 ) -> None:
     server = tls_server("handshake_first: auto")
-    first = await dial(server, tls=authority.client_context(), tls_first=True)
+    async with paused_until_client_waits(server):
+        first = await dial(server, tls=authority.client_context(), tls_first=True)
     await first.connect()
     later = await dial(server, tls=authority.client_context())
     await later.connect()
 
 
 async def test_handshake_first_fallback_delay(tls_server: Dial, dial: Dial, authority: CertificateAuthority) -> None:
-    server = tls_server('handshake_first: "300ms"')
+    server = tls_server('handshake_first: "2s"')
     started = trio.current_time()
     c = await dial(server, tls=authority.client_context())
-    assert trio.current_time() - started > 0.25
+    assert trio.current_time() - started > 1.95
     await c.connect()
     first = await dial(server, tls=authority.client_context(), tls_first=True)
     await first.connect()
@@ -158,7 +186,7 @@ async def test_allow_non_tls_without_connect(tls_server: Dial, dial: Dial) -> No
     await c.expect(b"PONG\r\n")
 
 
-@pytest.mark.parametrize("first", ["true", '"300ms"'])
+@pytest.mark.parametrize("first", ["true", '"10s"'])
 async def test_tls_first_client_sees_tls_required(
     tls_server: Dial, dial: Dial, authority: CertificateAuthority, first: str
 ) -> None:

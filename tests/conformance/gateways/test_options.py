@@ -7,6 +7,7 @@ from datetime import datetime
 
 import pytest
 
+from tests.conformance.routes.test_limits import assert_retry_delays
 from tests.conftest import StartServer
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import fake_gateway, gateway_config, gateway_peer, info_line
@@ -15,7 +16,7 @@ from tests.kit.servers import Server, ServerKind, running_server
 HASH = "$2a$04$7mxFxhQ6QRjAOndtVbbsMeTCi57Zihvd76x/UvFxbbpJjWA94cusO"
 HASHED = f'authorization {{ user: g, password: "{HASH}" }}'
 FAILED = re.compile(
-    r'Error connecting to explicit gateway "GB" .* \(attempt [123]\): dial tcp 127.0.0.1:1: connect: connection refused'
+    r'Error connecting to explicit gateway "GB" .* \(attempt [1-4]\): dial tcp 127.0.0.1:1: connect: connection refused'
 )
 PASSWORD = "secret-of-routes"
 
@@ -59,9 +60,8 @@ def get_attempt_times(server: Server) -> list[float]:
 async def test_connect_backoff(server_kind: ServerKind, backoff: bool) -> None:
     config = gateway_config(remotes={"GB": 1}, more=f"connect_backoff: {str(backoff).lower()}")
     async with running_server(server_kind, config=config + "connect_error_reports: 1\n") as server:
-        await eventually(lambda: len(get_attempt_times(server)) >= 3, what="three attempts")
-        first, second, third = get_attempt_times(server)[:3]
-        assert (third - second > 1.6 * (second - first)) == backoff, get_attempt_times(server)
+        await eventually(lambda: len(get_attempt_times(server)) >= 4, within_s=20, what="four attempts")
+        assert_retry_delays(get_attempt_times(server), backoff=backoff)
 
 
 async def test_connect_error_reports(server_kind: ServerKind) -> None:

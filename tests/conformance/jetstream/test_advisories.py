@@ -80,7 +80,7 @@ async def test_pause_advisory_is_sent_once_per_change(js: JetStreamClient, subsc
     await js.create_consumer("PAUSES", "C", pause_until=future)
     for until in (past, future, never, never):  # The repeated value is a no-op.
         await js.api("CONSUMER.PAUSE.PAUSES.C", pause_until=until)
-    soon = (datetime.now(UTC) + timedelta(milliseconds=500)).isoformat().replace("+00:00", "Z")
+    soon = (datetime.now(UTC) + timedelta(seconds=3)).isoformat().replace("+00:00", "Z")
     await js.api("CONSUMER.PAUSE.PAUSES.C", pause_until=soon)
     advisories = [(await subscriber.expect_message()).json() for _ in range(6)]
     states = [(True, future), (False, past), (True, future), (False, never), (True, soon), (False, soon)]

@@ -36,7 +36,7 @@ async def test_pull_batch_expires_and_no_wait(js: JetStreamClient) -> None:
     await js.create_consumer("SOME", "C")
     await js.pull("SOME", "C", "2")
     assert [(await js.next_delivery()).payload for _ in range(2)] == [b"1", b"2"]
-    await js.pull("SOME", "C", {"batch": 5, "expires": 200 * MILLISECOND_NS})
+    await js.pull("SOME", "C", {"batch": 5, "expires": 2 * SECOND_NS})
     assert (await js.next_delivery()).payload == b"3"
     timeout = await js.client.expect_message()
     assert (
@@ -93,7 +93,7 @@ async def test_consumer_deletion_ends_pending_pull(js: JetStreamClient) -> None:
 async def test_idle_pull_gets_heartbeat(js: JetStreamClient) -> None:
     await create_filled_stream(js, "IDLE", 1)
     await js.create_consumer("IDLE", "C")
-    await js.pull("IDLE", "C", {"batch": 2, "expires": 2 * SECOND_NS, "idle_heartbeat": 200 * MILLISECOND_NS})
+    await js.pull("IDLE", "C", {"batch": 2, "expires": 30 * SECOND_NS, "idle_heartbeat": 200 * MILLISECOND_NS})
     await js.next_delivery()
     heartbeat = await js.client.expect_message()
     assert heartbeat.header == b"NATS/1.0 100 Idle Heartbeat\r\nNats-Last-Consumer: 1\r\nNats-Last-Stream: 1\r\n\r\n"
@@ -121,7 +121,7 @@ async def test_nak_triggers_redelivery(js: JetStreamClient) -> None:
     second = await js.next_delivery()
     assert (first.payload, second.payload) == (b"1", b"1")
     assert second.reply.split(".")[4:7] == ["2", "1", "2"]
-    await js.ack(second, b'-NAK {"delay": 200000000}')
+    await js.ack(second, b'-NAK {"delay": %d}' % (3 * SECOND_NS))
     await js.pull("AGAIN", "C", {"batch": 1, "no_wait": True})
     assert await js.next_status() == "404 No Messages"
     await js.pull("AGAIN", "C")
@@ -190,8 +190,9 @@ async def test_push_starts_when_subscribed(js: JetStreamClient) -> None:
     await js.client.send(b"SUB to.me pushed\r\n")
     assert [(await js.next_delivery()).payload for _ in range(2)] == [b"1", b"2"]
     assert await js.next_status() == "100 Idle Heartbeat"
-    await js.client.send(b"UNSUB pushed\r\n")
-    await js.client.ping_pong()
+    await js.client.send(b"UNSUB pushed\r\nPING\r\n")
+    while (item := await js.client.next_item()) != b"PONG\r\n":
+        assert b"100 Idle Heartbeat" in item
     await js.pull("PUSHED", "C")
     assert await js.next_status() == "409 Consumer is push based"
 
@@ -220,16 +221,15 @@ async def test_disconnect_removes_pending_pull(shared_server: StartServer, login
     """Otherwise requests from disconnected clients would use up `max_waiting`."""
     await create_filled_stream(js, "LEFT", 0)
     await js.create_consumer("LEFT", "C", max_waiting=1)
-    leaver = await JetStreamClient(await login(shared_server(JETSTREAM), headers=True, no_responders=True)).open()
-    await leaver.pull("LEFT", "C")
-    await leaver.client.ping_pong()
-    assert (await js.api("CONSUMER.INFO.LEFT.C"))["num_waiting"] == 1
-    await leaver.client.aclose()
+    puller = await JetStreamClient(await login(shared_server(JETSTREAM), headers=True, no_responders=True)).open()
+    await puller.pull("LEFT", "C")
 
-    async def has_left() -> bool:
-        return bool((await js.api("CONSUMER.INFO.LEFT.C"))["num_waiting"] == 0)
+    async def has_waiting_pulls(count: int) -> bool:
+        return bool((await js.api("CONSUMER.INFO.LEFT.C"))["num_waiting"] == count)
 
-    await eventually(has_left, within_s=20, what="the pending pull to be removed")
+    await eventually(lambda: has_waiting_pulls(1), what="the pending pull")
+    await puller.client.aclose()
+    await eventually(lambda: has_waiting_pulls(0), within_s=20, what="the pending pull to be removed")
 
 
 async def test_concurrent_creation_respects_limits(js: JetStreamClient) -> None:

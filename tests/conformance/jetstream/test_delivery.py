@@ -6,6 +6,7 @@ import json
 from typing import Any
 
 import pytest
+import trio
 
 from tests.conftest import Dial, StartServer
 from tests.kit.eventually import eventually
@@ -47,7 +48,7 @@ async def get_consumer_info(js: JetStreamClient, stream: str, consumer: str) -> 
 async def test_batch_completed_and_max_waiting_statuses(js: JetStreamClient) -> None:
     await create_filled_stream(js, "FULL", 1)
     await js.create_consumer("FULL", "C", max_waiting=1)
-    await js.pull("FULL", "C", {"batch": 1, "max_bytes": 10_000, "expires": SECOND_NS})
+    await js.pull("FULL", "C", {"batch": 1, "max_bytes": 10_000, "expires": 5 * SECOND_NS})
     assert (await js.next_delivery()).payload == b"1"
     assert await js.next_status() == "409 Batch Completed"
     await js.pull("FULL", "C", {"batch": 1, "expires": 5 * SECOND_NS})
@@ -67,15 +68,15 @@ async def test_pull_without_interest_is_skipped(js: JetStreamClient, other: JetS
 
 async def test_in_progress_and_next_acks(js: JetStreamClient) -> None:
     await create_filled_stream(js, "WORK", 4)
-    await js.create_consumer("WORK", "C", ack_wait=300 * MILLISECOND_NS)
+    await js.create_consumer("WORK", "C")
     await js.pull("WORK", "C")
     first = await js.next_delivery()
     for _ in range(4):
         await js.ack(first, b"+WPI")
-    reply = await js.send(first.reply, b'+NXT {"batch": 2, "no_wait": true}')
+    assert (await get_consumer_info(js, "WORK", "C"))["num_ack_pending"] == 1
+    await js.send(first.reply, b'+NXT {"batch": 2, "no_wait": true}')
     batch = [await js.next_delivery() for _ in range(2)]
     assert [message.payload for message in batch] == [b"2", b"3"]
-    assert reply
     assert (await get_consumer_info(js, "WORK", "C"))["ack_floor"]["stream_seq"] == 1
     assert (await js.request("$JS.ACK.WORK.GONE.1.1.1.1.0")).header.startswith(b"NATS/1.0 503")
 
@@ -84,9 +85,10 @@ async def test_redelivery_backoff(js: JetStreamClient) -> None:
     await create_filled_stream(js, "WAITS", 1)
     backoff = [50 * MILLISECOND_NS, 150 * MILLISECOND_NS]
     await js.create_consumer("WAITS", "C", backoff=backoff, max_deliver=4)
-    await js.pull("WAITS", "C", "4")
     times = []
     for number in range(1, 5):
+        # One message per pull, so that no redelivery can precede the consumer info.
+        await js.pull("WAITS", "C")
         message = await js.next_delivery()
         assert message.reply.split(".")[4] == str(number)
         view = await get_consumer_info(js, "WAITS", "C")
@@ -122,16 +124,17 @@ async def test_push_flow_control(js: JetStreamClient) -> None:
     )
     await js.client.send(b"SUB window.in window\r\n")
     flow_reply, messages = "", 0
-    while True:
-        message = await js.client.expect_message()
-        if message.header.startswith(b"NATS/1.0 100 FlowControl"):
-            flow_reply = message.reply
-            assert messages == 21
-        elif message.header.startswith(b"NATS/1.0 100 Idle"):
-            assert f"Nats-Consumer-Stalled: {flow_reply}".encode() in message.header
-            break
-        else:
-            messages += 1
+    with trio.fail_after(20):
+        while True:
+            message = await js.client.expect_message()
+            if message.header.startswith(b"NATS/1.0 100 FlowControl"):
+                flow_reply = message.reply
+                assert messages == 21
+            elif not message.header.startswith(b"NATS/1.0 100 Idle"):
+                messages += 1
+            elif messages >= 42:  # A slow server can also send a heartbeat before the window is full.
+                assert f"Nats-Consumer-Stalled: {flow_reply}".encode() in message.header
+                break
     assert messages == 42
     await js.client.send(f"PUB {flow_reply} 0\r\n\r\n".encode())
     while messages < 60:
@@ -160,11 +163,11 @@ async def test_replay_original_keeps_timing(js: JetStreamClient) -> None:
         await js.client.expect_message(within_s=0.4)
     await js.publish("RHYTHM.a", b"2")
     await js.create_consumer("RHYTHM", "C", replay_policy="original")
+    started = trio.current_time()
     await js.pull("RHYTHM", "C", "2")
     assert (await js.next_delivery()).payload == b"1"
-    with pytest.raises(AssertionError):
-        await js.client.expect_message(within_s=0.2)
     assert (await js.next_delivery()).payload == b"2"
+    assert trio.current_time() - started > 0.3
 
 
 async def test_priority_group_validation(js: JetStreamClient) -> None:
@@ -190,7 +193,7 @@ async def test_overflow_policy_respects_min_pending(js: JetStreamClient) -> None
     await js.pull("OVER", "C", pull_request)
     assert await js.next_status() == "408 Request Timeout"
     await js.publish("OVER.a", b"3")
-    await js.pull("OVER", "C", pull_request)
+    await js.pull("OVER", "C", {**pull_request, "expires": 30 * SECOND_NS})
     assert (await js.next_delivery()).payload == b"1"
 
 

@@ -27,7 +27,7 @@ def get_slow_consumer_lines(server: Server) -> list[str]:
     ("settings", "is_closed"), [("", False), ("write_timeout: close", True), ("write_timeout: retry", False)]
 )
 async def test_write_timeout_policy(server_kind: ServerKind, login: Dial, settings: str, is_closed: bool) -> None:
-    block = LISTENER_CONFIG % f'write_deadline: "1s"\n{settings}'
+    block = LISTENER_CONFIG % f'write_deadline: "2s"\n{settings}'
     config = f'{block}write_deadline: "1m"\nmax_pending: 256MB\n'
     async with running_server(server_kind, config=config) as server, leaf_peer(server) as leaf:
         client = await login(server)
@@ -35,8 +35,8 @@ async def test_write_timeout_policy(server_kind: ServerKind, login: Dial, settin
         await leaf.send(b"LS+ slow\r\n")
         await leaf.read_until_pong()
         await client.send(b"PUB slow %d\r\n%b\r\n" % (len(BODY), BODY) * COUNT)
-        bytes_read = await read_throttled(leaf, bytes_per_s=24_000_000, at_most=COUNT * len(BODY))
-        detected = r"Slow Consumer Detected: WriteDeadline of 1s exceeded with \d+ chunks of \d+ total bytes\."
+        bytes_read = await read_throttled(leaf, bytes_per_s=12_000_000, at_most=COUNT * len(BODY))
+        detected = r"Slow Consumer Detected: WriteDeadline of 2s exceeded with \d+ chunks of \d+ total bytes\."
         await eventually(lambda: get_slow_consumer_lines(server), what="a line about a slow leaf node")
         assert re.fullmatch(detected, get_slow_consumer_lines(server)[0]), get_slow_consumer_lines(server)
         if is_closed:

@@ -329,7 +329,7 @@ USERS = """
 accounts { A {}, B {} }
 leafnodes { listen: "127.0.0.1:-1"
     authorization {
-      account: A, timeout: 0.5
+      account: A, timeout: %s
       users: [ { user: a, password: p }, { user: b, password: p, account: B } ]
     }
 }
@@ -337,7 +337,7 @@ leafnodes { listen: "127.0.0.1:-1"
 
 
 async def test_leafnode_authorization_users(shared_server: StartServer) -> None:
-    server = shared_server(USERS)
+    server = shared_server(USERS % 20)
     for user, account in (("a", "$G"), ("b", "B")):
         async with leaf_peer(server) as leaf:
             await leaf.join(user=user, **{"pass": "p"})
@@ -348,7 +348,7 @@ async def test_leafnode_authorization_users(shared_server: StartServer) -> None:
 
 
 async def test_auth_timeout(shared_server: StartServer) -> None:
-    async with leaf_peer(shared_server(USERS)) as leaf:
+    async with leaf_peer(shared_server(USERS % 0.5)) as leaf:
         assert await leaf.read_until_closed() == [b"-ERR 'Authentication Timeout'"]
 
 

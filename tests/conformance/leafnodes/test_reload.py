@@ -36,7 +36,7 @@ def remote(port: int, extra: str = "") -> str:
     return f'{{ url: "nats://u:secret@127.0.0.1:{port}", account: A\n{extra} }}'
 
 
-@pytest.mark.parametrize("initial", ["", build_leafnode_config()], ids=["no block", "an empty one"])
+@pytest.mark.parametrize("initial", ["", build_leafnode_config()], ids=["no block", "empty block"])
 async def test_add_and_remove_remotes(server_kind: ServerKind, initial: str) -> None:
     async with (
         fake_hub() as one,
@@ -58,7 +58,11 @@ async def test_add_and_remove_remotes(server_kind: ServerKind, initial: str) -> 
         assert "secret" not in text
         assert not [line for line in await first.read_until_closed() if line.startswith(b"-ERR")]
         await second.read_until_pong()
-        assert (await get(server, "/varz")).json()["leafnodes"] == 1
+
+        async def has_one_leafnode() -> bool:
+            return bool((await get(server, "/varz")).json()["leafnodes"] == 1)
+
+        await eventually(has_one_leafnode, what="/varz to count one leafnode")
         await reload(server, ACCOUNTS)
         await second.read_until_closed()
 

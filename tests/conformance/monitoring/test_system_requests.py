@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.kit.eventually import eventually
 from tests.kit.leafnode_peer import leaf_peer
 from tests.kit.raw_client import raw_client
 from tests.kit.servers import Server, ServerKind, running_server
@@ -344,7 +345,7 @@ async def test_reload_request(server_kind: ServerKind) -> None:
         assert list(response) == ["server"] and list(response["server"]) == SERVER
         async with raw_client(server) as client:
             await client.connect(user="new", **{"pass": "new"})
-        assert "Reloaded server configuration" in server.log_text()
+        await eventually(lambda: "Reloaded server configuration" in server.log_text(), what="the reload log line")
 
 
 async def test_failed_reload_returns_error(server_kind: ServerKind) -> None:

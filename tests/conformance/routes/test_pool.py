@@ -73,21 +73,24 @@ async def test_info_advertises_pool_size(shared_server: StartServer) -> None:
         assert "route_pool_size" not in peer.info
 
 
-async def test_pool_connects_serially_and_pinned_routes_immediately(server_kind: ServerKind) -> None:
+async def test_pool_connects_serially_and_pinned_routes_in_parallel(server_kind: ServerKind) -> None:
+    """nats-server opens the pinned routes with the first pooled route, and natsfleet with the second."""
+    pinned_with_slot = 0 if server_kind is ServerKind.NATS_SERVER else 1
     async with fake_route_listener("PEER", route_pool_size=3) as listener:
         config = cluster_config(routes=(listener.port,), more="accounts: [P]") + USERS
         async with running_server(server_kind, config=config):
-            peers = await listener.accept_all_within(QUIET_S, answers_pings=False)
-            [first] = [peer for peer in peers if "route_account" not in peer.info]
-            assert "route_pool_idx" not in first.info and first.info["route_pool_size"] == 3
-            await first.send(b"PONG\r\n")
-            peers += await listener.accept_all_within(QUIET_S, answers_pings=False)
-            assert sorted(peer.info.get("route_account", "") for peer in peers) == ["", "", "$SYS", "P"]
-            [second] = [peer for peer in peers if "route_pool_idx" in peer.info]
-            assert second.info["route_pool_idx"] == 1
-            await second.send(b"PONG\r\n")
-            [third] = await listener.accept_all_within(QUIET_S)
-            assert third.info["route_pool_idx"] == 2
+            for slot in range(3):
+                accounts = ["", "$SYS", "P"] if slot == pinned_with_slot else [""]
+                peers = [await listener.next(answers_pings=False) for _ in accounts]
+                by_account = {peer.info.get("route_account", ""): peer for peer in peers}
+                assert sorted(by_account) == accounts
+                pooled = by_account.pop("")
+                assert (pooled.info.get("route_pool_idx"), pooled.info["route_pool_size"]) == (slot or None, 3)
+                for pinned in by_account.values():
+                    await pinned.send(b"PONG\r\n")
+                assert await listener.accept_all_within(QUIET_S) == [], "the next route must wait for the PONG"
+                await pooled.send(b"PONG\r\n")
+            assert await listener.accept_all_within(QUIET_S) == []
 
 
 @pytest.mark.parametrize(("size", "slots"), [(1, 3), (5, 5)])

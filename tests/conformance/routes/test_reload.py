@@ -45,6 +45,16 @@ async def read_until_line(peer: RoutePeer, line: bytes) -> list[bytes]:
     return before
 
 
+async def join_and_read_interest(peer: RoutePeer, expected: set[bytes]) -> set[bytes]:
+    """Send the handshake, wait for the `expected` lines and return all lines up to a later PONG."""
+    await peer.send_handshake(peer.server_id, proto=1)
+    received: set[bytes] = set()
+    while missing := expected - received:
+        line = missing.pop()
+        received.update(await read_until_line(peer, line), [line])
+    return received.union(await peer.read_until_pong())
+
+
 def parse_infos(lines: set[bytes]) -> list[dict[str, Any]]:
     return [json.loads(line[5:]) for line in lines if line.startswith(b"INFO ")]
 
@@ -76,8 +86,8 @@ async def test_import_change_updates_interest(server_kind: ServerKind, login: Di
         await client.send(b"SUB c.2 q 8\r\n")
         await client.ping_pong()
         async with route_peer(server) as peer:
-            await peer.handshake(proto=1)
-            assert {line for line in await peer.read_until_pong() if b" X " in line} <= {b"RS+ X a.1", b"RS+ X b.1"}
+            allowed = {b"RS+ X a.1", b"RS+ X b.1"}
+            assert filter_interest(await join_and_read_interest(peer, allowed), b"X") == allowed
             await reload(server, build_permissions_config('import: ["b.>", "c.>"]'))
             # nats-server omits the queue weight.
             received: set[bytes] = set()
@@ -197,7 +207,7 @@ async def test_add_and_remove_routes(server_kind: ServerKind) -> None:
         second = await two.next()
         assert await first.is_accepted()
         await reload(server, build_unpooled_config(two.port))
-        assert await first.read_until_closed() is not None
+        assert not [line for line in await first.read_until_closed() if line.startswith(b"-ERR")]
         assert await second.is_accepted()
         assert await one.accept_all_within(2.5) == [], "a removed route must not reconnect"
         assert f"Removed route nats://127.0.0.1:{one.port}" in server.log_text()
@@ -290,8 +300,8 @@ async def test_account_import_change_updates_interest(server_kind: ServerKind, l
         await client.subscribe("s.1")
         await client.send(b"SUB s.2 q 7\r\n")
         await client.ping_pong()
-        await peer.handshake(proto=1)
-        assert not [line for line in await peer.read_until_pong() if line.startswith(b"RS+ X s.")]
+        initial = await join_and_read_interest(peer, {b"RS+ P s.1", b"RS+ P s.2 q 1"})
+        assert not [line for line in initial if line.startswith(b"RS+ X s.")]
         await reload(server, imported)
         expected = {b"RS+ X s.1", b"RS+ X s.2 q 1"}
         with trio.fail_after(10):

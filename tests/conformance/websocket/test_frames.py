@@ -14,9 +14,9 @@ SMALL = """
 max_payload: 1024
 websocket { listen: "127.0.0.1:-1", no_tls: true, compression: true }
 """
-SHORT_AUTH_TIMEOUT = """
-authorization { user: u, password: p }
-websocket { listen: "127.0.0.1:-1", no_tls: true, authorization { user: w, password: wp, timeout: 0.3 } }
+WITH_OWN_AUTH = """
+authorization { user: u, password: p, timeout: 60 }
+websocket { listen: "127.0.0.1:-1", no_tls: true, authorization { user: w, password: wp, timeout: 3 } }
 """
 WITH_USERS = """
 accounts {
@@ -151,7 +151,7 @@ async def test_max_payload_closes_with_1009(shared_server: StartServer, dial_web
 
 
 async def test_authorization_violation_closes_with_1008(shared_server: StartServer, dial_websocket: Dial) -> None:
-    c = await dial_websocket(shared_server(SHORT_AUTH_TIMEOUT))
+    c = await dial_websocket(shared_server(WITH_OWN_AUTH))
     await c.send_connect(user="w", **{"pass": "wrong"})
     await c.expect_err("Authorization Violation")
     await get_ws_stream(c).expect_close(1008, "Authentication Failure")
@@ -269,7 +269,7 @@ async def test_server_shutdown_closes_with_1001(
 async def test_websocket_block_has_its_own_credentials_and_timeout(
     shared_server: StartServer, dial_websocket: Dial, login: Dial
 ) -> None:
-    server = shared_server(SHORT_AUTH_TIMEOUT)
+    server = shared_server(WITH_OWN_AUTH)
     await login(server, user="u", **{"pass": "p"})
     c = await dial_websocket(server)
     await c.connect(user="w", **{"pass": "wp"})

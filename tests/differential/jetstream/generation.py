@@ -273,7 +273,7 @@ class _Builder:
         self.steps(6, *rules)
 
     def failover(self) -> None:
-        # Replicated memory streams survive a full restart only in natsfleet (docs/divergence.md).
+        # Replicated memory streams survive a full restart only in natsfleet.
         self.create_stream(self.merge([one for one in fields.LIMITS if self.nodes == 1 or "storage" not in one], 1))
         self.create_usable_consumer()
         self.steps(3, self.publish, self.publish_with_headers)
