@@ -64,7 +64,7 @@ async def test_consumer_with_pending_ack_is_not_inactive(fleet):
     cluster = OperatedCluster(fleet, 1).start()
     await cluster.seed()
     async with cluster.client() as js:
-        await js.create_consumer("ORDERS", "worker", inactive_threshold=10**9, ack_wait=120 * 10**9)
+        await js.create_consumer("ORDERS", "worker", inactive_threshold=3 * 10**9, ack_wait=120 * 10**9)
         await js.pull("ORDERS", "worker")
         await js.next_delivery()
-        await consistently(lambda: js.try_api("CONSUMER.INFO.ORDERS.worker"), for_s=3)
+        await consistently(lambda: js.try_api("CONSUMER.INFO.ORDERS.worker"), for_s=9)

@@ -64,13 +64,20 @@ async def clustered_pair(
 
 
 async def wait_for_delivery(
-    publisher: RawClient, subscriber: RawClient, subject: str, *, within_s: float = JOIN_TIMEOUT_S
+    publisher: RawClient,
+    subscriber: RawClient,
+    subject: str,
+    *,
+    within_s: float = JOIN_TIMEOUT_S,
+    imported_as: str = "",
 ) -> None:
     """Publish probes on `subject` until the subscriber receives one, then drain the subscriber.
 
     This waits for the latest probe, so everything that the publisher sent earlier has arrived too.
+    `imported_as` is the subject in the subscriber's account, if it differs.
     """
-    await subscriber.subscribe(subject, sid="9999")
+    local_subject = imported_as or subject
+    await subscriber.subscribe(local_subject, sid="9999")
     number, wait_s = 0, PROBE_INTERVAL_S
     with trio.fail_after(within_s):
         received = False
@@ -81,7 +88,7 @@ async def wait_for_delivery(
                 while not received:
                     message = await subscriber.expect_message(within_s=wait_s)
                     wait_s = DRAIN_TIMEOUT_S
-                    received = (message.subject, message.payload) == (subject, b"%d" % number)
+                    received = (message.subject, message.payload) == (local_subject, b"%d" % number)
             except AssertionError:
                 continue  # interest has not propagated yet
     await subscriber.send(b"UNSUB 9999\r\nPING\r\n")

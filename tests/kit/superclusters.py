@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -26,6 +27,7 @@ no_auth_user: x
 USERS = ("x", "y", "own")
 POOL = "pool_size: 3, accounts: [OWN]"
 MESH_TIMEOUT_S = 20.0
+_probe_ids = itertools.count()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,15 +78,19 @@ async def open_client(server: Server, user: str = "x") -> AsyncIterator[RawClien
 
 
 async def wait_for_full_mesh(clients: Sequence[RawClient]) -> None:
-    """Wait until every client receives messages from every other, then drain the probe messages."""
+    """Wait until every client receives messages from every other, then drain the probe messages.
+
+    Each client subscribes to a new subject, so a delivery proves that its earlier interest has propagated too.
+    """
+    prefixes = [b"probe.%d" % next(_probe_ids) for _ in clients]
     received: list[set[bytes]] = [set() for _ in clients]
-    for client in clients:
-        await client.send(b"SUB hear.* 9999\r\n")
+    for client, prefix in zip(clients, prefixes, strict=True):
+        await client.send(b"SUB %b.* 9999\r\n" % prefix)
         await read_until_pong(client)
 
     async def all_received() -> bool:
         for index, client in enumerate(clients):
-            await client.send(b"PUB hear.%d 0\r\n\r\n" % index)
+            await client.send(b"".join(b"PUB %b.%d 0\r\n\r\n" % (prefix, index) for prefix in prefixes))
         for client, names in zip(clients, received, strict=True):
             names |= {item.split()[1] for item in await read_until_pong(client)}
         return all(len(names) == len(clients) for names in received)

@@ -6,11 +6,12 @@ import signal
 
 import pytest
 
-from tests.cluster.gateways.test_gateways import CLIENT_OPTIONS, drain, single_server_clusters, wait_for_full_mesh
+from tests.cluster.gateways.test_gateways import CLIENT_OPTIONS, single_server_clusters
 from tests.kit.clusters import PAIRS, connected_client, pair_name
 from tests.kit.eventually import eventually
 from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind
+from tests.kit.superclusters import read_until_pong, wait_for_full_mesh
 
 Kinds = tuple[ServerKind, ServerKind]
 pairs = pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
@@ -88,12 +89,12 @@ async def ping_servers(client: RawClient, inbox: str) -> set[bytes]:
 
     async def both_answered() -> bool:
         await client.send(f"PUB $SYS.REQ.SERVER.PING {inbox} 0\r\n\r\n".encode())
-        seen.update(item.partition(b'"id":"')[2][:56] for item in await drain(client))
+        seen.update(item.partition(b'"id":"')[2][:56] for item in await read_until_pong(client))
         return len(seen) == 2
 
     await eventually(both_answered)
     await client.send(b"UNSUB 7\r\n")
-    await drain(client)
+    await read_until_pong(client)
     return seen
 
 
@@ -122,7 +123,9 @@ async def test_interest_in_unknown_account_is_retained(kinds: Kinds) -> None:
         await reload(first, before, after)
         async with connected_client(first, **user) as early:
             await early.subscribe("early", sid="1")
-            await early.ping_pong()
+            # All accounts share the gateway connection, so this also waits for the interest in Y.
+            async with connected_client(first, **old) as one, connected_client(last, **old) as other:
+                await wait_for_full_mesh([one, other])
             await reload(last, before, after)
             async with connected_client(last, **user) as late:
                 await late.publish("early", b"x")

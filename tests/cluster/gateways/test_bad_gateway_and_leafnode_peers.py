@@ -146,7 +146,7 @@ async def _expect_disconnect(listener: ListenerKind, server: Server, garbage: by
         await peer.send(garbage)
         with trio.fail_after(CLOSE_TIMEOUT_S):
             lines = await peer.read_until_closed()
-    assert all(error.startswith(b"-ERR") for error in lines), (garbage, lines)
+    assert all(line.startswith(b"-ERR") for line in lines), (garbage, lines)
 
 
 @listeners
@@ -157,7 +157,7 @@ async def test_wrong_credentials_are_rejected(listener: ListenerKind, kinds: Kin
             async with listener.connect_peer(server) as peer:
                 fields = listener.fields + b',"user":"r","pass":"%s"' % password.encode()
                 await peer.send(b"CONNECT {%s}\r\nPING\r\n" % fields)
-                lines = [error for error in await peer.read_until_closed() if error.startswith(b"-ERR")]
+                lines = [line for line in await peer.read_until_closed() if line.startswith(b"-ERR")]
                 assert lines == [b"-ERR 'Authorization Violation'"]
 
 
@@ -175,7 +175,7 @@ async def test_wrong_credentials_are_rejected(listener: ListenerKind, kinds: Kin
 async def test_wrong_port_is_reported(listener: ListenerKind, kinds: Kinds, fields: bytes, text: bytes) -> None:
     async with checked_pair(listener, kinds) as (server, _, _), listener.connect_peer(server) as peer:
         await peer.send(b'CONNECT {%s,"version":"2.15.1","user":"r","pass":"s3cret"}\r\n' % fields)
-        lines = [error for error in await peer.read_until_closed() if error.startswith(b"-ERR")]
+        lines = [line for line in await peer.read_until_closed() if line.startswith(b"-ERR")]
         assert lines == [b"-ERR '%s'" % text]
 
 
@@ -254,7 +254,7 @@ async def test_unknown_gateway_is_rejected(kinds: Kinds) -> None:
     async with checked_pair(GATEWAY, kinds) as (server, _, _), gateway_peer(server) as peer:
         await peer.send(b'CONNECT {"gateway":"UNKNOWN","user":"r","pass":"s3cret"}\r\n')
         await peer.send(info_line(server_id="U1", gateway="UNKNOWN"))
-        lines = [error for error in await peer.read_until_closed() if error.startswith(b"-ERR")]
+        lines = [line for line in await peer.read_until_closed() if line.startswith(b"-ERR")]
         assert lines == [b"-ERR 'Connection to gateway \"G0\" rejected'"]
 
 

@@ -16,6 +16,7 @@ from tests.kit.json_shape import differences
 from tests.kit.monitoring import get
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind, running_server
+from tests.kit.superclusters import read_until_pong, wait_for_full_mesh
 
 Kinds = tuple[ServerKind, ServerKind]
 pairs = pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
@@ -81,35 +82,6 @@ async def two_server_clusters(kinds: tuple[Kinds, Kinds]) -> AsyncIterator[list[
         yield clients
 
 
-async def wait_for_full_mesh(clients: list[RawClient]) -> None:
-    """Wait until every client receives messages from every other client."""
-    received: list[set[bytes]] = [set() for _ in clients]
-    for client in clients:
-        await client.subscribe("hear.*", sid="9999")
-        await client.ping_pong()
-
-    async def all_received() -> bool:
-        for index, client in enumerate(clients):
-            await client.send(b"PUB hear.%d 0\r\n\r\n" % index)
-        for client, names in zip(clients, received, strict=True):
-            names |= {item.split()[1] for item in await drain(client)}
-        return all(len(names) == len(clients) for names in received)
-
-    await eventually(all_received, within_s=15)
-    for client in clients:
-        await client.send(b"UNSUB 9999\r\n")
-        await drain(client)
-
-
-async def drain(client: RawClient) -> list[bytes]:
-    """Send PING and return everything received before the PONG."""
-    await client.send(b"PING\r\n")
-    items: list[bytes] = []
-    while (item := await client.next_item()) != b"PONG\r\n":
-        items.append(item)
-    return items
-
-
 @pairs
 async def test_publish_across_gateway(kinds: Kinds) -> None:
     async with (
@@ -123,7 +95,7 @@ async def test_publish_across_gateway(kinds: Kinds) -> None:
             await wait_for_delivery(publisher, subscriber, "settled")
             await publisher.send(b"PUB plain.a rr 1\r\nx\r\nHPUB plain.b 12 13\r\nNATS/1.0\r\n\r\ny\r\n")
             got = sorted([await subscriber.next_item() for _ in range(4)])
-            assert got[1] == b"HMSG plain.b 1 12 13\r\nNATS/1.0\r\n\r\ny\r\n" or got[0].startswith(b"HMSG plain.b 1 ")
+            assert got[0] == b"HMSG plain.b 1 12 13\r\nNATS/1.0\r\n\r\ny\r\n"
             assert [item.split()[0] for item in got] == [b"HMSG", b"HMSG", b"MSG", b"MSG"]
             assert b"MSG plain.a 1 rr 1\r\nx\r\n" in got
             await subscriber.send(b"UNSUB 1\r\nUNSUB 2\r\nUNSUB 3\r\n")
@@ -167,7 +139,7 @@ async def test_queue_group_prefers_local_cluster(kinds: Kinds) -> None:
         await wait_for_delivery(one, other, "settled")
         await wait_for_delivery(other, one, "settled")
         await one.send(b"PUB job 1\r\n1\r\n" * 20)
-        assert len(await drain(one)) == 20
+        assert len(await read_until_pong(one)) == 20
         await one.send(b"UNSUB 1\r\n")
         await one.ping_pong()
         await one.send(b"PUB job 1\r\n2\r\n" * 5)
@@ -197,7 +169,7 @@ async def test_gateway_discovery() -> None:
 
         async def all_delivered() -> bool:
             for client in clients[1:]:
-                received.extend(await drain(client))
+                received.extend(await read_until_pong(client))
             return len(received) >= 3
 
         await eventually(all_delivered)
@@ -223,13 +195,13 @@ async def test_delivery_between_two_server_clusters(members: tuple[Kinds, Kinds]
 
             async def all_delivered(own: list[RawClient] = own, received: list[bytes] = received) -> bool:
                 for client in own:
-                    received.extend(await drain(client))
+                    received.extend(await read_until_pong(client))
                 return len(received) >= 10
 
             await eventually(all_delivered)
             assert len(received) == 10
             for client in others:
-                assert await drain(client) == []
+                assert await read_until_pong(client) == []
 
 
 @memberships
@@ -240,8 +212,7 @@ async def test_reply_is_routed_to_origin_server(members: tuple[Kinds, Kinds]) ->
             for index, responder in enumerate(responding):
                 await responder.subscribe(f"svc.{index}", sid="1")
                 await responder.ping_pong()
-                for requester in requesting:
-                    await wait_for_delivery(requester, responder, "settled")
+                await wait_for_full_mesh([*requesting, responder])
                 for number, requester in enumerate(requesting):
                     inbox = f"in.{number}.{index}".encode()
                     await requester.send(b"SUB %s 7\r\nPUB svc.%d %s 1\r\n?\r\n" % (inbox, index, inbox))
@@ -312,6 +283,12 @@ async def test_gatewayz_matches_nats_server(page: str) -> None:
         for client in (one, other):
             await client.send(b"SUB mon.a 1\r\nSUB mon.b g 2\r\n")
         await wait_for_full_mesh([one, other])
+
+        async def probe_interest_is_gone() -> bool:
+            pages = [await get(server, "/gatewayz?acc_name=X&subs=1") for server in (real, ours)]
+            return not any("probe." in listing.text for listing in pages)
+
+        await eventually(probe_interest_is_gone)
         seen = await get(ours, page)
         text = (await get(real, page)).text.replace('"G1"', '"?"').replace('"G0"', '"G1"').replace('"?"', '"G0"')
         expected = json.loads(text)

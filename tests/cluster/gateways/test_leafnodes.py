@@ -7,11 +7,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from tests.kit.clusters import connected_client, wait_for_delivery
+from tests.kit.clusters import connected_client
 from tests.kit.gateway_peer import gateway_config, gateway_port
 from tests.kit.leafnode_peer import leaf_port
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import ServerKind, running_server
+from tests.kit.superclusters import wait_for_full_mesh
 
 OURS, REAL = ServerKind.NATSFLEET, ServerKind.NATS_SERVER
 Kinds = tuple[ServerKind, ServerKind, ServerKind]
@@ -45,16 +46,8 @@ async def open_topology(kinds: Kinds) -> AsyncIterator[tuple[RawClient, RawClien
             connected_client(far, **CLIENT_OPTIONS) as at_far,
         ):
             clients = at_hub, at_leaf, at_far
-            await wait_for_interest(clients)
+            await wait_for_full_mesh(clients)
             yield clients
-
-
-async def wait_for_interest(clients: tuple[RawClient, ...]) -> None:
-    """Wait until each client's interest has propagated to all other servers."""
-    for index, publisher in enumerate(clients):
-        for to, subscriber in enumerate(clients):
-            if index != to:
-                await wait_for_delivery(publisher, subscriber, f"heard.{index}.{to}")
 
 
 @topologies
@@ -63,7 +56,7 @@ async def test_publish_between_leafnode_and_gateway(kinds: Kinds) -> None:
         _, leaf, far = clients
         await leaf.subscribe("to.leaf.*", sid="1")
         await far.subscribe("to.far.>", sid="2")
-        await wait_for_interest(clients)
+        await wait_for_full_mesh(clients)
         await far.send(b"PUB to.leaf.1 rep 1\r\na\r\nHPUB to.leaf.2 12 13\r\nNATS/1.0\r\n\r\nb\r\n")
         await leaf.expect(b"MSG to.leaf.1 1 rep 1\r\na\r\nHMSG to.leaf.2 1 12 13\r\nNATS/1.0\r\n\r\nb\r\n")
         await leaf.send(b"PUB to.far.1 rep 1\r\na\r\nHPUB to.far.2 12 13\r\nNATS/1.0\r\n\r\nb\r\n")
@@ -76,14 +69,14 @@ async def test_request_reply_between_leafnode_and_gateway(kinds: Kinds) -> None:
         _, leaf, far = clients
         for requester, responder in ((leaf, far), (far, leaf)):
             await responder.subscribe("svc", sid="1", queue="g")
-            await wait_for_interest(clients)
+            await wait_for_full_mesh(clients)
             await requester.send(b"SUB inbox.> 7\r\nPUB svc inbox.1 1\r\n?\r\n")
             await responder.expect(b"MSG svc 1 inbox.1 1\r\n?\r\n")
             await responder.send(b"PUB inbox.1 1\r\n!\r\n")
             await requester.expect(b"MSG inbox.1 7 1\r\n!\r\n")
             await responder.send(b"UNSUB 1\r\n")
             await requester.send(b"UNSUB 7\r\n")
-            await wait_for_interest(clients)
+            await wait_for_full_mesh(clients)
 
 
 @topologies
@@ -92,14 +85,14 @@ async def test_queue_group_prefers_leafnode_over_gateway(kinds: Kinds) -> None:
         hub, leaf, far = clients
         await leaf.subscribe("job", sid="1", queue="workers")
         await far.subscribe("job", sid="2", queue="workers")
-        await wait_for_interest(clients)
+        await wait_for_full_mesh(clients)
         for _ in range(10):
             await hub.send(b"PUB job 1\r\n1\r\n")
             await leaf.expect(b"MSG job 1 1\r\n1\r\n")
             await far.send(b"PUB job 1\r\n2\r\n")
             await far.expect(b"MSG job 2 1\r\n2\r\n")
         await leaf.send(b"UNSUB 1\r\n")
-        await wait_for_interest(clients)
+        await wait_for_full_mesh(clients)
         await hub.send(b"PUB job 1\r\n3\r\n")
         await far.expect(b"MSG job 2 1\r\n3\r\n")
         await leaf.send(b"PUB job 1\r\n4\r\n")

@@ -20,6 +20,7 @@ from tests.kit.superclusters import ACCOUNTS, open_client, read_until_pong, wait
 
 # The interval also applies to clients, which answer PINGs only while the test reads from them.
 PINGS = 'ping_interval: "800ms"\nping_max: 2\n'
+SLOW_PINGS = 'ping_interval: "5s"\nping_max: 2\n'
 DETECTION_TIMEOUT_S = 8.0
 RECOVERY_TIMEOUT_S = 10.0
 SUBJECTS = 30
@@ -34,7 +35,7 @@ class Side:
 
     name: str
     server: Server
-    cable: FaultProxy
+    proxy: FaultProxy
     client: RawClient
     subscriptions: dict[str, int] = field(default_factory=dict)
 
@@ -74,26 +75,26 @@ class Side:
 
 
 @asynccontextmanager
-async def two_sides(kinds: Kinds) -> AsyncIterator[tuple[Side, Side]]:
+async def two_sides(kinds: Kinds, *, pings: str = PINGS) -> AsyncIterator[tuple[Side, Side]]:
     """Run two clusters whose configured and advertised gateway URLs all point to proxies."""
     async with AsyncExitStack() as stack:
         ports = free_ports(2)
-        cables = [await stack.enter_async_context(fault_proxy_to(port)) for port in ports]
+        proxies = [await stack.enter_async_context(fault_proxy_to(port)) for port in ports]
         servers: list[Server] = []
         for index, kind in enumerate(kinds):
             config = gateway_config(
                 name=f"G{index}",
-                remotes={f"G{1 - index}": cables[1 - index].port},
+                remotes={f"G{1 - index}": proxies[1 - index].port},
                 listen=f"127.0.0.1:{ports[index]}",
-                more=f'advertise: "127.0.0.1:{cables[index].port}"',
+                more=f'advertise: "127.0.0.1:{proxies[index].port}"',
             )
-            running = running_server(kind, config=config + ACCOUNTS + PINGS, monitoring=True)
+            running = running_server(kind, config=config + ACCOUNTS + pings, monitoring=True)
             servers.append(await stack.enter_async_context(running))
         one, other = sides = [
             Side(
                 name=f"G{index}",
                 server=server,
-                cable=cables[index],
+                proxy=proxies[index],
                 client=await stack.enter_async_context(open_client(server)),
             )
             for index, server in enumerate(servers)
@@ -107,8 +108,8 @@ async def two_sides(kinds: Kinds) -> AsyncIterator[tuple[Side, Side]]:
 
 def drop_one_way(sender: Side, receiver: Side) -> None:
     """Block traffic from `sender` to `receiver` on both gateway connections."""
-    receiver.cable.block(BlockedDirection.TO_LISTENER)
-    sender.cable.block(BlockedDirection.TO_DIALER)
+    receiver.proxy.block(BlockedDirection.TO_LISTENER)
+    sender.proxy.block(BlockedDirection.TO_DIALER)
 
 
 async def ping_clients(one: Side, other: Side) -> None:
@@ -177,7 +178,7 @@ async def test_one_way_partition_is_detected(kinds: Kinds, sender: int, drop_pen
         await change_subscriptions(*sides)
         await wait_for_disconnect(*sides, before)
         for side in sides:
-            side.cable.unblock(blackhole_existing=drop_pending)
+            side.proxy.unblock(blackhole_existing=drop_pending)
         await assert_converged(*sides, within_s=RECOVERY_TIMEOUT_S)
 
 
@@ -186,23 +187,23 @@ async def test_reconnect_after_full_partition(kinds: Kinds) -> None:
     async with two_sides(kinds) as sides:
         before = [await side.get_connection_ids() for side in sides]
         for side in sides:
-            side.cable.block(BlockedDirection.BOTH)
+            side.proxy.block(BlockedDirection.BOTH)
         await change_subscriptions(*sides)
         await wait_for_disconnect(*sides, before)
         for side in sides:
-            side.cable.unblock(blackhole_existing=True)
+            side.proxy.unblock(blackhole_existing=True)
         await assert_converged(*sides, within_s=RECOVERY_TIMEOUT_S)
 
 
 @pairs
 async def test_connections_survive_short_partition(kinds: Kinds) -> None:
     """Data sent during the partition arrives late on the same connections."""
-    async with two_sides(kinds) as sides:
+    async with two_sides(kinds, pings=SLOW_PINGS) as sides:
         before = [await side.get_connection_ids() for side in sides]
         for side in sides:
-            side.cable.block(BlockedDirection.BOTH)
+            side.proxy.block(BlockedDirection.BOTH)
         await change_subscriptions(*sides)
         for side in sides:
-            side.cable.unblock(blackhole_existing=False)
+            side.proxy.unblock(blackhole_existing=False)
         await assert_converged(*sides, within_s=RECOVERY_TIMEOUT_S)
         assert [await side.get_connection_ids() for side in sides] == before

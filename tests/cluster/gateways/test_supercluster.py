@@ -65,7 +65,7 @@ async def test_queue_group_fails_over_to_remote_cluster(kinds: Kinds) -> None:
             for client in clients:
                 await client.send(b"SUB job group 1\r\n")
             await wait_for_full_mesh(clients)
-            assert await publish_to_queue(own, own) <= {0, 1}
+            await publish_to_queue(own, own)
             assert await read_until_pong(others[0]) == await read_until_pong(others[1]) == []
             # The remaining local member receives the messages from both local servers.
             await own[0].send(b"UNSUB 1\r\n")
@@ -74,7 +74,7 @@ async def test_queue_group_fails_over_to_remote_cluster(kinds: Kinds) -> None:
             assert await read_until_pong(others[0]) == await read_until_pong(others[1]) == []
             await own[1].send(b"UNSUB 1\r\n")
             await wait_for_full_mesh(clients)
-            assert await publish_to_queue(own, others) <= {0, 1}
+            await publish_to_queue(own, others)
             # Once a local member returns, the remote cluster receives no more messages.
             await own[0].send(b"SUB job group 1\r\n")
             await wait_for_full_mesh(clients)

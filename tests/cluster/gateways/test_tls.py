@@ -6,12 +6,13 @@ import signal
 
 import pytest
 
-from tests.cluster.gateways.test_gateways import CLIENT_OPTIONS, wait_for_full_mesh
+from tests.cluster.gateways.test_gateways import CLIENT_OPTIONS
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.clusters import PAIRS, connected_client, pair_name
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
 from tests.kit.servers import ServerKind, running_server
+from tests.kit.superclusters import wait_for_full_mesh
 
 Kinds = tuple[ServerKind, ServerKind]
 pairs = pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)

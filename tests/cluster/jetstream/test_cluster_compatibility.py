@@ -14,6 +14,7 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, jetstream_cluster
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind
+from tests.kit.superclusters import read_until_pong
 from tests.kit.system_client import SystemClient, system_client
 
 TAGS = {"n1": '"az:1"', "n2": '"az:1"', "n3": '"az:2"', "n4": '"az:3"'}
@@ -26,11 +27,11 @@ DETECTION_TIMEOUT_S = 60.0
 async def advisory_subscribers(server: Server) -> AsyncIterator[tuple[RawClient, SystemClient]]:
     """Yield advisory subscribers in the stream's account and in the system account."""
     async with connected_client(server) as subscriber, system_client(server) as system:
-        await subscriber.subscribe("$JS.EVENT.ADVISORY.*.*.S.>")
-        await subscriber.subscribe("$JS.EVENT.ADVISORY.*.*.S", sid="2")
-        await system.subscribe("$JS.EVENT.ADVISORY.>")
-        await subscriber.ping_pong()
-        await system.client.ping_pong()
+        await subscriber.send(b"SUB $JS.EVENT.ADVISORY.*.*.S.> 1\r\nSUB $JS.EVENT.ADVISORY.*.*.S 2\r\n")
+        await system.client.send(b"SUB $JS.EVENT.ADVISORY.> 1\r\n")
+        # Advisories of earlier events may still be in flight.
+        for client in (subscriber, system.client):
+            await read_until_pong(client)
         yield subscriber, system
 
 

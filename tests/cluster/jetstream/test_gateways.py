@@ -7,11 +7,12 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
+import trio
 
 from tests.kit.clusters import cluster_config, connected_client
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
-from tests.kit.jetstream import JETSTREAM, JetStreamClient
+from tests.kit.jetstream import JETSTREAM, ClusterJetStreamClient, JetStreamClient
 from tests.kit.jetstream_clusters import CONVERGE_TIMEOUT_S, JetStreamCluster, jetstream_cluster
 from tests.kit.servers import ServerKind, running_server
 
@@ -29,9 +30,20 @@ async def remote_client(
     remotes = {NEAR: await gateway_port(cluster.servers["n1"])}
     config = gateway_config(name=FAR, remotes=remotes) + (jetstream_config or cluster_config(name=FAR))
     async with running_server(kind, config=config) as far, connected_client(far, headers=True) as client:
-        js = await JetStreamClient(client).open()
+        js = await ClusterJetStreamClient(client).open()
         await eventually(js.is_available, within_s=CONVERGE_TIMEOUT_S, what="the JetStream API")
         yield js
+
+
+async def wait_for_stream_interest(js: JetStreamClient, subject: str) -> None:
+    """Wait until a stream's interest has crossed the gateway. The stream rejects the probes."""
+
+    async def is_rejected() -> bool:
+        with trio.move_on_after(1):
+            return "error" in await js.publish(subject, b"", "Nats-Expected-Stream: another")
+        return False
+
+    await eventually(is_rejected, within_s=CONVERGE_TIMEOUT_S, what=f"interest in {subject}")
 
 
 @pytest.mark.parametrize("kind", list(ServerKind), ids=lambda kind: f"from-{kind.value}")
@@ -42,6 +54,7 @@ async def test_stream_access_across_gateway(kind: ServerKind, tmp_path: Path) ->
         remote_client(cluster, kind) as js,
     ):
         assert (await js.create_stream("S", num_replicas=3))["cluster"]["name"] == NEAR
+        await wait_for_stream_interest(js, "S.1")
         for number in range(1, 4):
             assert (await js.publish(f"S.{number}", b"%d" % number))["seq"] == number
 
@@ -100,6 +113,7 @@ async def test_domain_prefix_selects_remote_cluster(tmp_path: Path) -> None:
         api = "$JS.here.API"
         assert (await js.expect_api_error("STREAM.INFO.S", 10059)) == "stream not found"
         assert (await js.request(f"{api}.STREAM.INFO.S")).json()["config"]["name"] == "S"
+        await wait_for_stream_interest(js, "S.1")
         assert (await js.publish("S.1", b"1"))["domain"] == "here"
         await js.send(f"{api}.CONSUMER.MSG.NEXT.S.C")
         await js.ack(await js.next_delivery())

@@ -81,9 +81,9 @@ async def test_domain_prefix_selects_site(kinds: Kinds) -> None:
 @pairs
 async def test_stream_stores_remote_publishes(kinds: Kinds) -> None:
     async with two_sites(kinds) as (at_hub, at_leaf):
-        for requester, other in ((at_hub, at_leaf), (at_leaf, at_hub)):
-            name = "DOWN" if requester is at_hub else "UP"
-            await requester.create_stream(name)
+        for owner, other in ((at_hub, at_leaf), (at_leaf, at_hub)):
+            name = "DOWN" if owner is at_hub else "UP"
+            await owner.create_stream(name)
 
             async def is_stored(other: JetStreamClient = other, name: str = name) -> bool:
                 return not (await other.request(f"{name}.a", b"x")).header
@@ -95,11 +95,11 @@ async def test_stream_stores_remote_publishes(kinds: Kinds) -> None:
 @pairs
 async def test_pull_and_ack_across_domains(kinds: Kinds) -> None:
     async with two_sites(kinds) as (at_hub, at_leaf):
-        for requester, other, domain in ((at_hub, at_leaf, "HUB"), (at_leaf, at_hub, "LEAF")):
+        for owner, other, domain in ((at_hub, at_leaf, "HUB"), (at_leaf, at_hub, "LEAF")):
             name = f"PULLED-{domain}"
-            await requester.create_stream(name)
-            await requester.publish(f"{name}.a", b"first")
-            await requester.create_consumer(name, "C")
+            await owner.create_stream(name)
+            await owner.publish(f"{name}.a", b"first")
+            await owner.create_consumer(name, "C")
             await wait_for_api(other, f"$JS.{domain}.API")
 
             async def try_pull(
@@ -112,19 +112,19 @@ async def test_pull_and_ack_across_domains(kinds: Kinds) -> None:
             message = await eventually(try_pull, what="a message from the remote domain")
             assert (message.subject, message.payload) == (f"{name}.a", b"first")
             await other.ack(message)
-            info = await requester.api(f"CONSUMER.INFO.{name}.C")
+            info = await owner.api(f"CONSUMER.INFO.{name}.C")
             assert (info["ack_floor"]["stream_seq"], info["num_ack_pending"]) == (1, 0)
 
 
 @pairs
 async def test_push_across_domains(kinds: Kinds) -> None:
     async with two_sites(kinds) as (at_hub, at_leaf):
-        for requester, other, domain in ((at_hub, at_leaf, "HUB"), (at_leaf, at_hub, "LEAF")):
+        for owner, other, domain in ((at_hub, at_leaf, "HUB"), (at_leaf, at_hub, "LEAF")):
             name = f"PUSHED-{domain}"
             await other.client.subscribe(f"to.{domain}", sid=domain)
-            await requester.create_stream(name)
-            await requester.publish(f"{name}.a", b"first")
-            await requester.create_consumer(name, "C", deliver_subject=f"to.{domain}")
+            await owner.create_stream(name)
+            await owner.publish(f"{name}.a", b"first")
+            await owner.create_consumer(name, "C", deliver_subject=f"to.{domain}")
             message = await other.next_delivery()
             assert (message.subject, message.payload) == (f"{name}.a", b"first")
             await other.ack(message)
@@ -134,40 +134,40 @@ async def test_push_across_domains(kinds: Kinds) -> None:
 @pytest.mark.parametrize("domain", ["HUB", "LEAF"])
 async def test_mirror_and_source_across_domains(kinds: Kinds, domain: str) -> None:
     async with two_sites(kinds) as sites:
-        requester, other = sites if domain == "HUB" else reversed(sites)
-        await requester.create_stream("ORIGIN")
-        await requester.publish("ORIGIN.a")
+        owner, other = sites if domain == "HUB" else reversed(sites)
+        await owner.create_stream("ORIGIN")
+        await owner.publish("ORIGIN.a")
         await wait_for_api(other, f"$JS.{domain}.API")
         origin = {"name": "ORIGIN", "external": {"api": f"$JS.{domain}.API"}}
         await other.api("STREAM.CREATE.MIRROR", name="MIRROR", mirror=origin)
         await other.api("STREAM.CREATE.GATHERED", name="GATHERED", sources=[origin])
         for count, name in enumerate(("MIRROR", "GATHERED")):
             await wait_for_messages(other, name, 1 + count)
-            await requester.publish("ORIGIN.b")
+            await owner.publish("ORIGIN.b")
             await wait_for_messages(other, name, 2 + count)
 
 
 @pairs
 async def test_work_queue_retains_messages_until_mirrored(kinds: Kinds) -> None:
-    async with two_sites(kinds) as (requester, other):
-        await requester.create_stream("QUEUE", retention="workqueue")
-        await requester.publish("QUEUE.a")
+    async with two_sites(kinds) as (owner, other):
+        await owner.create_stream("QUEUE", retention="workqueue")
+        await owner.publish("QUEUE.a")
         await wait_for_api(other, "$JS.HUB.API")
         origin = {"name": "QUEUE", "external": {"api": "$JS.HUB.API"}}
         await other.api("STREAM.CREATE.COPY", name="COPY", mirror=origin)
         await wait_for_messages(other, "COPY", 1)
-        await wait_for_messages(requester, "QUEUE", 0)
-        (consumer,) = (await requester.api("CONSUMER.LIST.QUEUE"))["consumers"]
+        await wait_for_messages(owner, "QUEUE", 0)
+        (consumer,) = (await owner.api("CONSUMER.LIST.QUEUE"))["consumers"]
         assert consumer["config"]["ack_policy"] == "flow_control"
 
 
 @pairs
 async def test_kv_and_object_writes_use_domain_prefix(kinds: Kinds) -> None:
     async with two_sites(kinds) as (at_hub, at_leaf):
-        for requester, other, domain in ((at_hub, at_leaf, "HUB"), (at_leaf, at_hub, "LEAF")):
-            await requester.create_stream("KV_B", subjects=["$KV.B.>", "$OBJ.B.>"])
+        for owner, other, domain in ((at_hub, at_leaf, "HUB"), (at_leaf, at_hub, "LEAF")):
+            await owner.create_stream("KV_B", subjects=["$KV.B.>", "$OBJ.B.>"])
             await wait_for_api(other, f"$JS.{domain}.API")
             for number, kind in enumerate(("$KV", "$OBJ"), start=1):
-                for publisher in (other, requester):
+                for publisher in (other, owner):
                     assert (await publisher.publish(f"$JS.{domain}.API.{kind}.B.key"))["stream"] == "KV_B"
-                assert (await requester.state("KV_B"))["messages"] == 2 * number
+                assert (await owner.state("KV_B"))["messages"] == 2 * number

@@ -66,10 +66,10 @@ async def test_placement_tags_select_nodes(tmp_path: Path) -> None:
 
 async def test_peer_removal_and_scaling_keep_messages(tmp_path: Path) -> None:
     async with jetstream_cluster(tmp_path, count=4) as cluster, cluster.client("n1") as js:
-        created = await js.create_stream("S", num_replicas=3)
+        await js.create_stream("S", num_replicas=3)
         for number in range(50):
             await js.publish("S.a", b"%d" % number)
-        leader = created["cluster"]["leader"]
+        leader = (await wait_for_stream(js, "S", lambda info: "leader" in info["cluster"]))["cluster"]["leader"]
         assert await js.expect_api_error("STREAM.LEADER.STEPDOWN.S", 10005, placement={"preferred": leader})
         await js.api("STREAM.LEADER.STEPDOWN.S")
         info = await wait_for_stream(js, "S", lambda info: info["cluster"].get("leader", leader) != leader)

@@ -16,6 +16,7 @@ async def test_mirror_retries_unanswered_origin_quickly() -> None:
         js = await JetStreamClient(client).open()
         origin = {"name": "ORIGIN", "external": {"api": "FAR.API"}}
         await js.api("STREAM.CREATE.COPY", name="COPY", mirror=origin)
-        await client.subscribe("FAR.API.>", sid="far")
+        # No PING follows, because the request could arrive before the PONG.
+        await client.send(b"SUB FAR.API.> far\r\n")
         request = await client.expect_message()
         assert request.subject.startswith("FAR.API.CONSUMER.CREATE.ORIGIN.")

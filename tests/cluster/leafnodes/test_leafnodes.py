@@ -238,8 +238,9 @@ async def test_route_interest_is_not_sent_to_hub(kinds: Kinds) -> None:
                 await wait_for_delivery(hub_client, middle, "down.2")
                 await hub_client.send(b"PUB far.away 1\r\nx\r\nPUB far.near 1\r\ny\r\n")
                 await middle.expect(b"MSG far.near 2 1\r\ny\r\n")
-                await middle.ping_pong()
-                await far_client.ping_pong()
+                # A forwarded message would precede this one on the route.
+                await middle.publish("far.away", b"z")
+                await far_client.expect(b"MSG far.away 1 1\r\nz\r\n")
 
 
 @pairs

@@ -145,7 +145,7 @@ async def wait_for_disconnect(hub: Server) -> None:
     async def is_gone() -> bool:
         return not await get_leafnodes(hub)
 
-    await eventually(is_gone, what="the leafnode to disconnect")
+    await eventually(is_gone, within_s=15, what="the leafnode to disconnect")
 
 
 @pairs
@@ -159,7 +159,8 @@ async def test_revoked_leafnode_is_disconnected(kinds: Kinds, creds: Path) -> No
 
 @pairs
 async def test_expired_leafnode_is_disconnected(kinds: Kinds, tmp_path: Path) -> None:
-    short = write_creds(tmp_path / "short.creds", user_jwt(EDGE, APP, members={"exp": int(time.time()) + 3}))
+    """The JWT must stay valid while both servers start."""
+    short = write_creds(tmp_path / "short.creds", user_jwt(EDGE, APP, members={"exp": int(time.time()) + 7}))
     async with hub_with_leafnode(kinds, short) as hub:
         await wait_for_disconnect(hub)
 

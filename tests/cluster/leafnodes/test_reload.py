@@ -7,6 +7,7 @@ import signal
 import pytest
 
 from tests.kit.clusters import PAIRS, cluster_config, connected_client, pair_name, wait_for_delivery
+from tests.kit.eventually import eventually
 from tests.kit.leafnode_peer import leaf_port
 from tests.kit.leafnode_wiretap import leaf_config
 from tests.kit.servers import Server, ServerKind, running_server
@@ -66,6 +67,8 @@ async def test_reload_adds_and_removes_remotes(kinds: Kinds) -> None:
             reload(leaf, both_remotes)
             await wait_for_delivery(at_two, leaf_client, "two")
             await wait_for_delivery(at_one, leaf_client, "one")
+            closed = one.log_text().count("Leafnode connection closed")
             reload(leaf, second)
+            await eventually(lambda: one.log_text().count("Leafnode connection closed") > closed, what="the removal")
             await wait_for_delivery(at_two, leaf_client, "two")
             await wait_for_delivery(leaf_client, at_two, "back")

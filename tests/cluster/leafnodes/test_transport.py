@@ -99,15 +99,14 @@ async def test_deny_rules_apply_per_remote(kinds: Kinds, name: str, authority: C
         assert await drain_messages(b_below) == {("ok.x", b"down"), ("ok.x", b"up")}
 
 
-async def drain_messages(client: RawClient, *, within_s: float = 0.3) -> set[tuple[str, bytes]]:
-    """Collect messages until none arrives for `within_s`."""
+async def drain_messages(client: RawClient) -> set[tuple[str, bytes]]:
+    """Collect messages until the last one of each publisher, on `ok.x`, has arrived."""
     messages: set[tuple[str, bytes]] = set()
-    while True:
-        try:
-            message = await client.expect_message(within_s=within_s)
-        except AssertionError:
-            return messages
+    while not messages >= {("ok.x", b"up"), ("ok.x", b"down")}:
+        message = await client.expect_message()
         messages.add((message.subject, message.payload))
+    await client.ping_pong()
+    return messages
 
 
 # High thresholds keep a loaded machine from changing the compression level.
@@ -228,8 +227,8 @@ async def test_monitoring_reports_tls_details(kinds: Kinds, authority: Certifica
             assert row["tls_version"] == "1.3" and row["tls_cipher_suite"].startswith("TLS_")
             assert [cert["subject"] for cert in row["tls_peer_certs"]] == [subject]
             assert row.get("authorized_user", "") == ("a" if server is hub else "")
-        cert = (await get(hub, "/varz")).json()["leaf"]
-        assert (cert["tls_required"], cert["tls_verify"], cert["auth_timeout"]) == (True, True, 3)
+        listener = (await get(hub, "/varz")).json()["leaf"]
+        assert (listener["tls_required"], listener["tls_verify"], listener["auth_timeout"]) == (True, True, 3)
         assert (await get(leaf, "/varz")).json()["leaf"]["remotes"][0]["tls_timeout"] == 2
         leaf.signal(signal.SIGTERM)
 

@@ -16,7 +16,7 @@ import trio
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
-from tests.kit.raw_client import open_connection, raw_client
+from tests.kit.raw_client import RawClient, open_connection, raw_client
 from tests.kit.servers import Server, ServerKind, running_server
 
 OURS = ServerKind.NATSFLEET
@@ -180,10 +180,12 @@ async def test_monitor_is_not_counted_as_client() -> None:
         assert (await get(server, "/accstatz")).json()["account_statz"] == []
 
 
-@pytest.mark.parametrize("system", ["no_system_account: true", "accounts { A {}, S {} }\nsystem_account: S"])
-async def test_monitoring_is_independent_of_system_account(system: str) -> None:
+@pytest.mark.parametrize(
+    ("system", "name"), [("no_system_account: true", ""), ("accounts { A {}, S {} }\nsystem_account: S", "S")]
+)
+async def test_monitoring_is_independent_of_system_account(system: str, name: str) -> None:
     async with running_server(OURS, config=system + "\n", monitoring=True) as server:
-        assert (await get(server, "/varz")).json().get("system_account", "") in ("", "S")
+        assert (await get(server, "/varz")).json().get("system_account", "") == name
         assert "" not in (await get(server, "/accountz")).json()["accounts"]
 
 
@@ -208,11 +210,9 @@ async def test_connz_pagination() -> None:
         streams = [await open_connection(server) for _ in range(CLIENTS)]
         for stream in streams:
             await stream.send_all(b"CONNECT {}\r\nSUB a.b 1\r\nSUB c.d 2\r\nPING\r\n")
-
-        async def all_subscribed() -> bool:
-            return bool((await get(server, "/subsz")).json()["num_subscriptions"] >= 2 * CLIENTS)
-
-        await eventually(all_subscribed)
+        for client in map(RawClient, streams):
+            await client.read_initial_info()
+            await client.expect(b"+OK\r\n" * 3 + b"PONG\r\n")
         pages = [(await get(server, f"/connz?subs=1&limit=500&offset={offset}")).json() for offset in (0, 500, 1000)]
         assert [page["num_connections"] for page in pages] == [500, 500, 200]
         seen = {connection["cid"] for page in pages for connection in page["connections"]}

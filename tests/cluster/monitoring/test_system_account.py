@@ -48,6 +48,9 @@ async def monitored_pair(kinds: Kinds) -> AsyncIterator[tuple[Server, Server, Sy
 
         await eventually(both_answer, within_s=JOIN_S, what="responses from both servers")
         [other] = ids - {system.server_id}
+        # Discard late responses to the requests above.
+        for server_id in ids:
+            await system.request(f"$SYS.REQ.SERVER.{server_id}.IDZ")
         yield seed, joiner, system, other
 
 
@@ -76,9 +79,10 @@ async def test_select_server_by_id_or_filter(kinds: Kinds) -> None:
             [response] = await request_many(system, f"$SYS.REQ.SERVER.{server_id}.VARZ", number=1)
             assert response["data"]["server_id"] == server_id
         body = f'{{"server_name":"{other}","exact_match":true}}'.encode()
-        await system.send("$SYS.REQ.SERVER.PING.VARZ", body)
+        reply = await system.send("$SYS.REQ.SERVER.PING.VARZ", body)
+        assert (await system.next_message(reply)).json()["server"]["id"] == other
+        await system.expect_no_message(reply)
         [response] = await request_many(system, f"$SYS.REQ.SERVER.{other}.IDZ", number=1)
-        await system.expect_no_message(".never")
         assert response["id"] == other
 
 
@@ -96,7 +100,10 @@ async def test_active_servers_count(kinds: Kinds) -> None:
 @pairs
 async def test_events_cross_route(kinds: Kinds) -> None:
     async with monitored_pair(kinds) as (_, joiner, system, other):
-        await system.subscribe("$SYS.ACCOUNT.APP.>", "$SYS.SERVER.*.STATSZ", "$SYS.SERVER.*.CLIENT.AUTH.ERR")
+        # A heartbeat can arrive at any time, so `subscribe` could receive one instead of its PONG.
+        await system.client.send(
+            b"SUB $SYS.ACCOUNT.APP.> 1\r\nSUB $SYS.SERVER.*.STATSZ 2\r\nSUB $SYS.SERVER.*.CLIENT.AUTH.ERR 3\r\n"
+        )
 
         # A round trip over the same route ensures that the subscriptions have propagated.
         await request_many(system, f"$SYS.REQ.SERVER.{other}.IDZ", number=1)

@@ -88,7 +88,7 @@ async def _expect_disconnect(server: Server, garbage: bytes) -> None:
         await peer.send(garbage)
         with trio.fail_after(CLOSE_TIMEOUT_S):
             lines = await peer.read_until_closed()
-    assert all(error.startswith(b"-ERR") for error in lines), (garbage, lines)
+    assert all(line.startswith(b"-ERR") for line in lines), (garbage, lines)
 
 
 @both

@@ -7,8 +7,6 @@ import json
 import pytest
 
 from tests.kit.clusters import PAIRS, clustered_pair, connected_client, pair_name, wait_for_delivery
-from tests.kit.eventually import eventually
-from tests.kit.raw_client import RawClient
 from tests.kit.servers import ServerKind
 
 Kinds = tuple[ServerKind, ServerKind]
@@ -28,25 +26,6 @@ accounts {
 EXPORTER, IMPORTER = {"user": "e", "pass": "e"}, {"user": "i", "pass": "i"}
 
 
-async def wait_for_import(publisher: RawClient, subscriber: RawClient, subject: str) -> None:
-    """Publish until the importing subscriber receives a message, then drain it."""
-
-    async def is_received() -> bool:
-        await publisher.publish(subject, b"?")
-        try:
-            await subscriber.expect_message(within_s=0.05)
-        except AssertionError:
-            return False
-        return True
-
-    await eventually(is_received, within_s=15)
-    while True:
-        try:
-            await subscriber.expect_message(within_s=0.3)
-        except AssertionError:
-            return
-
-
 @pairs
 async def test_stream_import_across_route(kinds: Kinds) -> None:
     async with (
@@ -57,14 +36,12 @@ async def test_stream_import_across_route(kinds: Kinds) -> None:
     ):
         await wait_for_delivery(e, e2, "joined")
         await i.subscribe("pre.str.warm", sid="9")
-        await i.ping_pong()
-        await wait_for_import(e, i, "str.warm")
         await i.subscribe("pre.str.a", sid="1")
         await i.subscribe("pre.str.b.>", sid="2")
         await i.subscribe("pre.str.q", sid="3", queue="g")
         await i.subscribe("other.>", sid="4")
         await i.ping_pong()
-        await wait_for_import(e, i, "str.warm")
+        await wait_for_delivery(e, i, "str.ready", imported_as="pre.str.ready")
         for subject in ("str.a", "str.b.c", "str.q", "str.z"):
             await e.publish(subject, b"x")
         await e.publish("str.warm", b"end")

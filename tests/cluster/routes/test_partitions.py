@@ -13,12 +13,13 @@ from tests.cluster.soak.harness import Origin, SoakCluster, open_soak_cluster
 from tests.cluster.soak.members import Member
 from tests.kit.eventually import eventually
 from tests.kit.fault_proxy import BlockedDirection, FaultProxy, fault_proxy_to
+from tests.kit.ports import free_ports
 
-PINGS = 'ping_interval: "300ms"\nping_max: 2\n'
+PINGS = 'ping_interval: "1s"\nping_max: 2\n'
+"""A route survives a two-second stall of a server or of the proxies."""
+SLOW_PINGS = 'ping_interval: "5s"\nping_max: 2\n'
 DETECTION_TIMEOUT_S = 8.0
 RECOVERY_TIMEOUT_S = 10.0
-UNREACHABLE_ADVERTISE = 'advertise: "127.0.0.1:9"'
-"""Advertise an unreachable address so that gossip cannot create routes that bypass the proxies."""
 
 MIXES = {"ours-ours": (2, 0), "ours-real": (1, 1)}
 THREE = {"ours": (3, 0), "mixed": (2, 1)}
@@ -26,17 +27,19 @@ Proxies = dict[tuple[Member, Member], FaultProxy]
 
 
 @asynccontextmanager
-async def proxied_cluster(counts: tuple[int, int]) -> AsyncIterator[tuple[SoakCluster, Proxies]]:
+async def proxied_cluster(counts: tuple[int, int], *, pings: str = PINGS) -> AsyncIterator[tuple[SoakCluster, Proxies]]:
     """Run a cluster with one proxy for each ordered pair of servers."""
     async with AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(open_soak_cluster(seed=1, ours=counts[0], real=counts[1]))
         proxies: Proxies = {}
+        # Advertise a closed port so that gossip cannot create routes that bypass the proxies.
+        [closed_port] = free_ports(1)
         for dialler in cluster.members:
             for listener in cluster.members:
                 if listener is not dialler:
                     proxies[dialler, listener] = await stack.enter_async_context(fault_proxy_to(listener.cluster_port))
-            dialler.route_ports = [cable.port for (own, _), cable in proxies.items() if own is dialler]
-            dialler.extra_cluster_config = f"{UNREACHABLE_ADVERTISE}\n{PINGS}"
+            dialler.route_ports = [proxy.port for (own, _), proxy in proxies.items() if own is dialler]
+            dialler.extra_cluster_config = f'advertise: "127.0.0.1:{closed_port}"\n{pings}'
         await cluster.heal()
         await audit(cluster)
         yield cluster, proxies
@@ -55,8 +58,8 @@ def partition(proxies: Proxies, one: Member, other: Member) -> None:
 
 
 def heal(proxies: Proxies, *, drop_pending: bool) -> None:
-    for cable in proxies.values():
-        cable.unblock(blackhole_existing=drop_pending)
+    for proxy in proxies.values():
+        proxy.unblock(blackhole_existing=drop_pending)
 
 
 async def wait_for_disconnect(one: Member, others: Iterable[Member]) -> None:
@@ -126,7 +129,7 @@ async def test_cluster_continues_without_isolated_server(mix: str, monkeypatch: 
 @pytest.mark.parametrize("mix", MIXES)
 async def test_routes_survive_short_partition(mix: str) -> None:
     """Data sent during the partition arrives late on the same route."""
-    async with proxied_cluster(MIXES[mix]) as (cluster, proxies):
+    async with proxied_cluster(MIXES[mix], pings=SLOW_PINGS) as (cluster, proxies):
         one, other = cluster.members
         routes = {row["rid"] for row in (await one.get_json("/routez"))["routes"]}
         partition(proxies, one, other)

@@ -15,7 +15,9 @@ import trio
 from tests.kit.clusters import PAIRS, cluster_config, connected_client, pair_name, wait_for_delivery
 from tests.kit.eventually import consistently, eventually
 from tests.kit.monitoring import get
+from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind, running_server
+from tests.kit.system_client import system_client
 
 Kinds = tuple[ServerKind, ServerKind]
 pairs = pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
@@ -42,6 +44,11 @@ async def wait_for_routes(server: Server, count: int) -> None:
 
 async def has_routes(server: Server, count: int) -> bool:
     return bool((await get_json(server, "/varz"))["routes"] == count)
+
+
+async def has_active_servers(server: Server, count: int) -> bool:
+    async with system_client(server, user="s", password="s") as system:
+        return bool((await system.request("$SYS.REQ.SERVER.ID.STATSZ"))["statsz"]["active_servers"] == count)
 
 
 async def get_route_ids(server: Server) -> dict[str, list[int]]:
@@ -135,10 +142,9 @@ async def test_disabled_pooling_uses_one_route(kinds: Kinds, unpooled: int) -> N
 @pairs
 async def test_pool_is_restored_after_restart(kinds: Kinds) -> None:
     async with AsyncExitStack() as stack:
-        seed = await stack.enter_async_context(
-            running_server(kinds[0], config=cluster_config() + USERS, monitoring=True)
-        )
-        port = seed.port("cluster")
+        [port] = free_ports(1)
+        seed_config = cluster_config(listen=f"127.0.0.1:{port}") + USERS
+        seed = await stack.enter_async_context(running_server(kinds[0], config=seed_config, monitoring=True))
         joining = cluster_config(routes=(port,)) + USERS
         for _ in range(2):
             async with running_server(kinds[1], config=joining, monitoring=True) as joiner:
@@ -151,8 +157,8 @@ async def test_pool_is_restored_after_restart(kinds: Kinds) -> None:
             await wait_for_routes(joiner, POOL + 1)
             seed.signal(signal.SIGKILL)
             await wait_for_routes(joiner, 0)
-            again = cluster_config(listen=f"127.0.0.1:{port}") + USERS
-            async with running_server(kinds[0], config=again, monitoring=True) as seed_again:
+            await trio.to_thread.run_sync(seed.assert_no_processes_left)
+            async with running_server(kinds[0], config=seed_config, monitoring=True) as seed_again:
                 for server in (joiner, seed_again):
                     await wait_for_routes(server, POOL + 1)
                 await wait_for_accounts(seed_again, joiner, "x", "y", "s")
@@ -160,10 +166,7 @@ async def test_pool_is_restored_after_restart(kinds: Kinds) -> None:
 
 @pairs
 async def test_simultaneous_connect_does_not_flap(kinds: Kinds) -> None:
-    ports = []
-    for _ in kinds:
-        async with running_server(ServerKind.NATSFLEET, config=cluster_config()) as probe:
-            ports.append(probe.port("cluster"))
+    ports = free_ports(2)
     configs = [cluster_config(listen=f"127.0.0.1:{own}", routes=tuple(ports)) + USERS for own in ports]
     async with AsyncExitStack() as stack:
         servers: dict[int, Server] = {}
@@ -197,9 +200,11 @@ async def test_mixed_cluster_forms_full_mesh(seed: ServerKind) -> None:
             assert (await get_json(server, "/varz"))["remotes"] == len(servers) - 1
         ours = servers[2:]
         for server in ours:
+            await eventually(partial(has_active_servers, server, len(servers)), what="all servers to be active")
             async with connected_client(server, user="s", **{"pass": "s"}) as client:
-                await client.subscribe("_INBOX.stats", sid="7")
-                await client.send(b"PUB $SYS.REQ.SERVER.PING _INBOX.stats 0\r\n\r\n")
+                inbox = f"_INBOX.{client.info['server_id']}"
+                await client.subscribe(inbox, sid="7")
+                await client.send(f"PUB $SYS.REQ.SERVER.PING {inbox} 0\r\n\r\n".encode())
                 server_id = (await get_json(server, "/varz"))["server_id"]
                 stats: dict[str, Any] = {}
                 while stats.get("server", {}).get("id") != server_id:
@@ -221,6 +226,9 @@ async def test_account_added_by_reload_has_remote_interest(kinds: Kinds) -> None
         await remote.ping_pong()
         async with connected_client(seed, **x) as a, connected_client(joiner, **x) as b:
             await wait_for_delivery(a, b, "joined")
+        # Z need not share a pooled route with X.
+        for server in (seed, joiner):
+            await wait_for_routes(server, POOL + 1)
         await remote.send(b"UNSUB 3\r\n")
         await remote.ping_pong()
         await reload(seed, cluster_config() + USERS_WITH_Z)

@@ -21,6 +21,7 @@ from tests.kit.clusters import cluster_config, connected_client, wait_for_delive
 from tests.kit.eventually import eventually
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind
+from tests.kit.superclusters import read_until_pong
 
 X: dict[str, Any] = {"user": "x", "pass": "x"}
 
@@ -29,20 +30,20 @@ async def get_compression_modes(server: Server) -> set[str]:
     return {row["compression"] for row in (await get_json(server, "/routez"))["routes"]}
 
 
-async def is_delivered(publisher: RawClient, subscriber: RawClient, subject: str) -> bool:
-    """Publish on `subject` and return whether the subscriber receives it."""
+async def is_delivered(publisher: RawClient, subscriber: RawClient, subject: str, *, at: Server) -> bool:
+    """Publish on `subject` in account X and return whether the subscriber, a client of `at`, receives it."""
     await publisher.publish(subject, b"?")
-    await publisher.ping_pong()
-    try:
-        await subscriber.expect_message(within_s=0.1)
-    except AssertionError:
-        return False
-    return True
+    # The marker follows the message over the same route, and all permissions in these tests allow it.
+    async with connected_client(at, **X) as observer:
+        await wait_for_delivery(publisher, observer, "b.marker")
+    return bool(await read_until_pong(subscriber))
 
 
-async def wait_for_delivery_state(publisher: RawClient, subscriber: RawClient, subject: str, *, expected: bool) -> None:
+async def wait_for_delivery_state(
+    publisher: RawClient, subscriber: RawClient, subject: str, *, at: Server, expected: bool
+) -> None:
     async def matches() -> bool:
-        return await is_delivered(publisher, subscriber, subject) == expected
+        return await is_delivered(publisher, subscriber, subject, at=at) == expected
 
     await eventually(matches, within_s=15, what=f"{subject} to be delivered: {expected}")
 
@@ -64,6 +65,8 @@ async def test_reload_changes_permissions(kinds: Kinds, index: int) -> None:
             connected_client(servers[1 - index], **no_echo) as other,
         ):
             await wait_for_delivery(own, other, "joined")
+            for server in servers:
+                await wait_for_routes(server, POOL + 1)
             before = await get_route_ids(servers[index])
             for client in (own, other):
                 await client.subscribe("a.1")
@@ -71,10 +74,10 @@ async def test_reload_changes_permissions(kinds: Kinds, index: int) -> None:
                 await client.ping_pong()
 
             async def check(*, imported: bool, exported: bool) -> None:
-                await wait_for_delivery_state(other, own, "a.1", expected=imported)
-                await wait_for_delivery_state(own, other, "a.1", expected=exported)
-                await wait_for_delivery_state(other, own, "b.1", expected=True)
-                await wait_for_delivery_state(own, other, "b.1", expected=True)
+                await wait_for_delivery_state(other, own, "a.1", at=servers[index], expected=imported)
+                await wait_for_delivery_state(own, other, "a.1", at=servers[1 - index], expected=exported)
+                await wait_for_delivery_state(other, own, "b.1", at=servers[index], expected=True)
+                await wait_for_delivery_state(own, other, "b.1", at=servers[1 - index], expected=True)
 
             async def set_to(extra: str) -> None:
                 await reload(servers[index], cluster_config(routes=routes, more=extra) + USERS)
@@ -164,6 +167,12 @@ async def test_cluster_rename_keeps_routes(kinds: Kinds) -> None:
         connected_client(servers[1], **X) as b,
     ):
         await wait_for_delivery(a, b, "joined")
+
+        async def pools_are_complete() -> bool:
+            """Avoid /varz, where nats-server keeps the cluster name that it first reported."""
+            return all([(await get_json(server, "/routez"))["num_routes"] == POOL + 1 for server in servers])
+
+        await eventually(pools_are_complete, within_s=20)
         before = await get_route_ids(servers[0])
         for index, routes in enumerate(get_route_ports(servers)):
             await reload(servers[index], cluster_config(name="RENAMED", routes=routes) + USERS)
@@ -205,13 +214,13 @@ async def test_reloaded_imports_work_across_route(kinds: Kinds, index: int) -> N
             await exporter.subscribe("q", sid="5")
             for client in (importer, exporter):
                 await client.ping_pong()
-            assert not await is_delivered(exporter, importer, "s.1")
+            assert not await is_delivered(exporter, importer, "s.1", at=servers[index])
             await reload(servers[index], cluster_config(routes=routes[index]) + imported)
-            await wait_for_delivery_state(exporter, importer, "s.1", expected=True)
+            await wait_for_delivery_state(exporter, importer, "s.1", at=servers[index], expected=True)
             await importer.send(b"SUB answer 6\r\nPUB q answer 3\r\nask\r\n")
             request = await exporter.expect_message(within_s=10)
             await exporter.publish(request.reply, b"told")
             response = await importer.expect_message(within_s=10)
             assert (response.subject, response.payload) == ("answer", b"told")
             await reload(servers[index], cluster_config(routes=routes[index]) + without)
-            await wait_for_delivery_state(exporter, importer, "s.1", expected=False)
+            await wait_for_delivery_state(exporter, importer, "s.1", at=servers[index], expected=False)

@@ -233,9 +233,9 @@ class RollingUpgrade:
         gaps = [(before + 1, after - 1) for before, after in itertools.pairwise(edges) if after != before + 1]
         # As in nats-server, a server with a generated cluster name briefly drops its routes to adopt a greater name.
         assert len(gaps) <= gaps_max or not self.named, (gaps, gaps_max, numbers)
-        for started, end in gaps:
-            duration = self.sent_at[end] - self.sent_at[started]
-            assert duration < GAP_S, f"missed {started} to {end}, {duration:.1f} s"
+        for start, end in gaps:
+            duration = self.sent_at[end] - self.sent_at[start]
+            assert duration < GAP_S, f"missed {start} to {end}, {duration:.1f} s"
 
 
 @pytest.mark.parametrize("cluster", ["", "walk"], ids=["generated name", "named"])

@@ -7,15 +7,16 @@ import signal
 from collections import Counter
 from contextlib import AsyncExitStack
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
+from tests.cluster.supervised import has_exited
 from tests.kit.clusters import PAIRS, cluster_config, clustered_pair, connected_client, pair_name, wait_for_delivery
 from tests.kit.eventually import eventually
 from tests.kit.monitoring import get
+from tests.kit.ports import free_ports
 from tests.kit.servers import Server, ServerKind, running_server
 
 Kinds = tuple[ServerKind, ServerKind]
@@ -124,17 +125,16 @@ async def test_queue_group_delivers_once(kinds: Kinds) -> None:
         await a.publish("jobs.done")
         await a.ping_pong()
         received = Counter[bytes]()
-        remote_count = local_count = 0
+        local_count = 0
         while (message := await b.expect_message()).subject == "jobs":
             received[message.payload] += 1
-            remote_count += 1
         await c.send(b"PING\r\n")
         while (item := await c.next_item()) != b"PONG\r\n":
             received[item.split(b"\r\n")[1]] += 1
             local_count += 1
         assert received == Counter(b"%d" % number for number in range(200))
         # Local and remote queue members are equally likely to be chosen.
-        assert 50 <= local_count <= 150 and remote_count == 200 - local_count
+        assert 50 <= local_count <= 150
 
 
 @pairs
@@ -187,17 +187,17 @@ async def test_accounts_are_isolated_across_route(kinds: Kinds) -> None:
 @pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
 async def test_reconnect_restores_interest(kinds: Kinds) -> None:
     seed_kind, joiner_kind = kinds
+    [port] = free_ports(1)
+    seed_config = cluster_config(listen=f"127.0.0.1:{port}")
     async with AsyncExitStack() as stack:
-        async with running_server(seed_kind, config=cluster_config()) as seed:
-            port = seed.port("cluster")
+        async with running_server(seed_kind, config=seed_config) as seed:
             joining = cluster_config(routes=(port,))
             joiner = await stack.enter_async_context(running_server(joiner_kind, config=joining))
             b = await stack.enter_async_context(connected_client(joiner))
             async with connected_client(seed) as a:
                 await wait_for_delivery(a, b, "before")
         await b.subscribe("kept")
-        seed_again = cluster_config(listen=f"127.0.0.1:{port}")
-        async with running_server(seed_kind, config=seed_again) as again, connected_client(again) as a:
+        async with running_server(seed_kind, config=seed_config) as again, connected_client(again) as a:
             await wait_for_delivery(a, b, "after")
             await a.publish("kept", b"x")
             await b.expect(b"MSG kept 1 1\r\nx\r\n")
@@ -246,8 +246,7 @@ async def test_discovery_through_seed(seed: ServerKind, joiner: ServerKind) -> N
 
 async def test_route_to_self_is_ignored() -> None:
     """Deployments commonly give all nodes the same route list."""
-    async with running_server(ServerKind.NATSFLEET, config=cluster_config()) as probe:
-        port = probe.port("cluster")
+    [port] = free_ports(1)
     own = cluster_config(listen=f"127.0.0.1:{port}", routes=(port,))
     async with running_server(ServerKind.NATSFLEET, config=own, args=["-D"]) as server:
         await eventually(lambda: "Detected route to self" in server.log_text())
@@ -257,10 +256,7 @@ async def test_route_to_self_is_ignored() -> None:
 
 @pytest.mark.parametrize("kinds", PAIRS, ids=pair_name)
 async def test_simultaneous_connect_does_not_duplicate_messages(kinds: Kinds) -> None:
-    ports = []
-    for _ in kinds:
-        async with running_server(ServerKind.NATSFLEET, config=cluster_config()) as probe:
-            ports.append(probe.port("cluster"))
+    ports = free_ports(2)
     configs = [cluster_config(listen=f"127.0.0.1:{own}", routes=tuple(ports)) for own in ports]
     async with AsyncExitStack() as stack:
         servers: dict[int, Server] = {}
@@ -332,10 +328,9 @@ async def test_routes_recover_after_router_restart() -> None:
             await wait_for_delivery(a, b, "before")
         await b.subscribe("kept")
         await b.ping_pong()
-        for pid in one.descendants():
-            if "nf-router" in Path(f"/proc/{pid}/comm").read_text():
-                os.kill(pid, signal.SIGKILL)
-        await eventually(lambda: one.log_text().count("Route connection created") >= 2, within_s=20)
+        router = one.role_pid("nf-router")
+        os.kill(router, signal.SIGKILL)
+        await eventually(lambda: has_exited(router), what="the router to exit")
         async with connected_client(one) as a:
             await wait_for_delivery(a, b, "after")
             await a.publish("kept", b"x")

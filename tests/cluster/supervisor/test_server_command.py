@@ -79,14 +79,14 @@ def test_info_matches_logged_identity(tmp_path: Path) -> None:
         info = server.info()
         assert info["version"] == "2.15.1"
         assert info["server_name"] == "n1"
-        assert f"  ID:       {info['server_id']}\n" in server.log
+        eventually(lambda: f"  ID:       {info['server_id']}\n" in server.log, what=lambda: server.log)
 
 
 def test_pgrep_finds_one_process(tmp_path: Path) -> None:
     with run_server(tmp_path, "-a", "127.0.0.1", "-p", "-1") as server:
         server.ports()
-        pids = subprocess.run(["pgrep", "nats-server"], capture_output=True, text=True, timeout=10).stdout.split()
-        ours = [pid for pid in pids if os.path.exists(f"/proc/{pid}") and os.getpgid(int(pid)) == server.process.pid]
+        command = ["pgrep", "-g", str(server.process.pid), "nats-server"]
+        ours = subprocess.run(command, capture_output=True, text=True, timeout=10).stdout.split()
         assert ours == [str(server.process.pid)]
 
 
@@ -119,7 +119,7 @@ def test_reload_updates_info(tmp_path: Path) -> None:
         file.write_text("host: 127.0.0.1, port: -1, max_payload: 2000")
         assert run_cli("server", "--signal", f"reload={server.process.pid}").returncode == 0
         eventually(lambda: server.info()["max_payload"] == 2000, what=lambda: server.log)
-        assert "[INF] Reloaded: max_payload = 2000\n" in server.log
+        eventually(lambda: "[INF] Reloaded: max_payload = 2000\n" in server.log, what=lambda: server.log)
         file.write_text("host: 127.0.0.1, port: -1, max_payload: no")
         server.process.send_signal(signal.SIGHUP)
         eventually(lambda: "[ERR] Failed to reload server configuration: " in server.log)
@@ -139,9 +139,9 @@ def test_killed_router_is_restarted(tmp_path: Path) -> None:
         first = server.info()
         (router,) = _children(server.process.pid)
         os.kill(router, signal.SIGKILL)
-        eventually(lambda: has_exited(router), seconds=1)
+        eventually(lambda: has_exited(router))
         assert server.info()["server_id"] == first["server_id"]
-        assert "was killed by SIGKILL, restarting immediately" in server.log
+        eventually(lambda: "was killed by SIGKILL, restarting immediately" in server.log, what=lambda: server.log)
 
 
 def test_http_and_https_ports_conflict(tmp_path: Path) -> None:
