@@ -55,7 +55,7 @@ async def test_pull_requests_are_dropped_on_disconnect(shared_server):
         async with jetstream_client(shared_server(CONFIG), "app") as leaving:
             await leaving.pull("LEFT", "C", {"batch": 1, "expires": 60 * 10**9})
             await eventually(lambda: are_waiting(1))
-        await eventually(lambda: are_waiting(0))
+        await eventually(lambda: are_waiting(0), within_s=3)
 
 
 async def test_wildcard_subscription_does_not_bind_push_consumer(shared_server):
