@@ -7,6 +7,7 @@ import trio
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import header_block, jetstream_client
 from tests.kit.monitoring import get
+from tests.kit.servers import ServerKind
 from tests.topology.layouts import addresses
 
 ACCOUNTS = """
@@ -74,6 +75,8 @@ class OperatedCluster:
         await self.wait_healthy()
         async with self.client(at) as js:
             await js.create_stream_when_ready(stream, **config)
+            if self.fleet.kind is ServerKind.NATS_SERVER:
+                await js.wait_for_stream_interest(f"{stream}.new")
             for number in range(1, 21):
                 assert (await js.publish(f"{stream}.new", b"order %d" % number))["seq"] == number
 

@@ -158,6 +158,28 @@ class JetStreamClient:
         config = {"name": name, "subjects": [f"{name}.>"], **config}
         await eventually(lambda: self.try_api(f"STREAM.CREATE.{name}", **config), within_s=30, what=f"stream {name}")
 
+    async def wait_for_stream_interest(self, subject: str) -> None:
+        """Wait until a stream answers on `subject`, by publishing a message that it must reject.
+
+        A nats-server cluster sends API responses and account interest over different routes, so a create response can
+        arrive before the interest does.
+        """
+
+        async def is_rejected() -> bytes:
+            return (await self.request(subject, headers=header_block("Nats-Expected-Stream: *"))).payload
+
+        await eventually(is_rejected, within_s=30, what=f"a stream on {subject}")
+
+    async def wait_for_consumer_interest(self, stream: str, consumer: str) -> None:
+        """Like `wait_for_stream_interest`, with a malformed pull request."""
+
+        async def is_rejected() -> bool:
+            with trio.move_on_after(1):
+                return b" 400 " in (await self.request(f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}", b"{")).header
+            return False
+
+        await eventually(is_rejected, within_s=30, what=f"consumer {consumer} to accept pulls")
+
     async def publish(self, subject: str, payload: bytes = b"x", *fields: str) -> dict[str, Any]:
         """Publish a message and return the PubAck."""
         headers = header_block(*fields) if fields else b""

@@ -96,6 +96,8 @@ async def test_twenty_streams_move_under_writes_and_after_a_kill(originals, flee
         for stream in streams:
             await old.create_stream_when_ready(stream, num_replicas=3)
             await old.create_consumer(stream, "worker")
+            await old.wait_for_stream_interest(f"{stream}.bulk")
+            await old.wait_for_consumer_interest(stream, "worker")
             for _ in range(count // 100):
                 for _ in range(99):
                     await old.send(f"{stream}.bulk", os.urandom(16384))

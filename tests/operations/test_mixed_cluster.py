@@ -27,6 +27,8 @@ async def test_clients_use_the_streams_of_nats_server(originals, fleet, kind):
             await eventually(js.is_available)
             await js.create_stream_when_ready(f"S{number}", num_replicas=3)
             await js.create_consumer("ORDERS", "worker")
+            await js.wait_for_stream_interest("ORDERS.new")
+            await js.wait_for_consumer_interest("ORDERS", "worker")
             assert (await js.publish("ORDERS.new"))["seq"] == 20 + number
             messages = await fetch(js, "ORDERS", "worker", 1)
             assert sequences(messages) == [number]
