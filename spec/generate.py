@@ -266,7 +266,6 @@ def render_python_calls(path: Path) -> str:
         "meta_leader_endpoints": "Handled by the meta leader.",
         "stream_leader_endpoints": "Handled by the stream leader, or by the meta leader if the stream does not exist.",
         "system_endpoints": "Restricted to the system account and handled by the meta leader.",
-        "unsupported_endpoints": "Not implemented: rejected as on a server without clustering.",
     }
     for name, doc in tables.items():
         rows = [f"    {_py(subject)}: {_py(response_type)}," for subject, response_type in data[name].items()]

@@ -15,6 +15,7 @@ TOOLS = {
     "health": "services.tools.probe",
     "init": "services.tools.init.app",
     "migrate": "services.tools.migrate.app",
+    "redrive": "services.tools.redrive.app",
     "rolling-upgrade": "services.tools.upgrade.app",
 }
 
@@ -39,6 +40,7 @@ Usage: natsfleet COMMAND [FLAGS]
                     replace the nodes of a cluster one at a time
   migrate --from URL --to URL
                     move an account's streams and consumers from a running nats-server
+  redrive STREAM    send the dead letters in STREAM back to their origins
   version [--json]  print version information
 
 FLAGS are the same as for nats-server; see `natsfleet server --help`.

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 from msgspec.structs import replace
 
-from services.jetstream_node.api.maintenance import ANY_FOLLOWER
+from services.jetstream_node.api.maintenance import ANY_FOLLOWER, Maintenance
 from services.jetstream_node.api.meta_leader import MetaLeaderTasks
 from services.jetstream_node.meta.entries import DeleteStream
 from services.jetstream_node.replicas.notifications import NotificationHandler
@@ -22,7 +22,9 @@ from services.jetstream_node.wiring import Api, Core
 from services.jetstream_node.worker_events import WorkerEvents
 from services.shared.config.options.jetstream import JetStreamOptions
 from services.shared.engine.events import Delivery
+from services.shared.engine.operations import SetBatchLimits, SetCatchUpLimit
 from services.shared.engine.streams import META, PACKET
+from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.internal_subjects import HELLO
 
 TRANSFER_TIMEOUT_S: Final = 1.0
@@ -104,10 +106,29 @@ class JetStreamNode:
         """Start the reconciler after `catch_up`, and wait for the streams that only this node hosts."""
         await nursery.start(self._core.reconciler.run, self._coordinator, self._core.resources.worker.groups)
         await self._core.reconciler.wait_unreplicated_streams(timeout_s=math.inf)
+        self._check_format(nursery)
+
+    def _check_format(self, nursery: trio.Nursery) -> None:
+        core, machine = self._core, self._core.meta.machine
+        if machine.store_format >= STORE_FORMAT_MAX or not machine.has_held_streams:
+            return
+        if core.settings.auto_finalize:
+            core.resources.log.info(f"JetStream will use stored format {STORE_FORMAT_MAX} once all nodes can read it")
+            maintenance = Maintenance(machine, core.nodes, core.leaders, core.reconciler, core.rpc)
+            nursery.start_soon(maintenance.finalize_when_possible)
+        else:
+            core.resources.log.warn(
+                f"JetStream uses stored format {machine.store_format}, which allows a rollback but lacks newer features "
+                "and fixes; finalize with `natsfleet admin finalize` or `fleet { auto_finalize: true }`"
+            )
 
     def on_message(self, event: Delivery) -> None:
         """Dispatch a delivery by its subscription tag."""
         self._handlers[event.tag](event)
+
+    def on_dropped_events(self, total: int) -> None:
+        """Report the messages that the engine has dropped so far because the control plane fell behind."""
+        self._api.server.overload.on_dropped(total)
 
     def reload(self, options: JetStreamOptions) -> None:
         """Apply reloaded options, and open the streams of accounts that the reload has added."""
@@ -120,13 +141,17 @@ class JetStreamNode:
         core = self._core
         memory_bytes, file_bytes = core.settings.memory_bytes, core.settings.file_bytes
         core.nodes.update_local(replace(core.nodes.local, memory_bytes=memory_bytes, file_bytes=file_bytes))
+        core.nodes.update_local(replace(core.nodes.local, max_ha_assets=core.settings.options.limits.max_ha_assets))
         core.resources.worker.set_limits(None, memory_bytes=memory_bytes, file_bytes=file_bytes)
+        core.store.operate_nowait(SetBatchLimits(core.settings.options.limits.batch))
+        core.store.operate_nowait(SetCatchUpLimit(core.settings.options.max_catchup_bytes))
 
     async def transfer_leadership(self) -> None:
         """Transfer leadership of every replicated group that this node leads, if another node is online."""
         core = self._core
         if len(core.nodes.online_nodes()) == 1:
             return
+        core.reconciler.stop_follower_reads()
         replicated = [group for group, assignment in core.meta.machine.by_group.items() if len(assignment.hosts) > 1]
         led_groups = list(filter(core.leaders.is_leader, (*replicated, META)))
         for group in led_groups:

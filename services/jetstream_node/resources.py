@@ -98,7 +98,7 @@ def open_resources(
         sync_interval_ns=settings.sync_interval_ns,
         node=node_file.node_id,
         system_account=numbers.number(system or SYSTEM_ACCOUNT),
-        raft_prefix=cluster_subjects(options).raft_prefix,
+        raft_prefix=cluster_subjects(options, node_file).raft_prefix,
         backlog_limits=BacklogLimits(
             bytes_max=settings.max_buffered_bytes or None, messages_max=settings.max_buffered_messages or None
         ),
@@ -126,7 +126,8 @@ def register_accounts(engine: ForwardingEngine, options: Options, numbers: Accou
         engine.register_account(numbers.number(name), name, system=name == system, slot=0)
 
 
-def cluster_subjects(options: Options) -> ClusterSubjects:
-    """Return the internal subjects of this node's JetStream cluster."""
+def cluster_subjects(options: Options, file: NodeFile) -> ClusterSubjects:
+    """Return the internal subjects of this node's meta group."""
     cluster = configured_cluster(options)
-    return ClusterSubjects(cluster=cluster.name if cluster is not None else "", domain=options.js_domain.name)
+    home = "" if cluster is None else file.guest_of or cluster.name
+    return ClusterSubjects(cluster=home, domain=options.js_domain.name)

@@ -6,15 +6,17 @@ from functools import partial
 from typing import Final, assert_never
 
 import trio
+from msgspec.structs import replace
 
 from services.jetstream_node.api.subscriptions import ApiSubscriptions
+from services.jetstream_node.cluster.leader_migration import migrate_leaders
 from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.resources import NodeResources, register_accounts
 from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.streams.accounts import apply_account_limits, update_accounts
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
-from services.jetstream_node.transport.tags import REQUEST_TAG
+from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, REQUEST_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import system_account
@@ -45,6 +47,7 @@ from services.shared.process.control import (
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.system.server_info import server_info
+from services.shared.wire.internal_subjects import META_GROUP
 
 EVENTS_MAX: Final = 512
 RECOVERY_TIMEOUT_S: Final = 2.0
@@ -86,6 +89,7 @@ class JetStreamService:
         with self._scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._run_events, nursery, name="events")
+                self._start_clustering(nursery)
                 await self._node.start(nursery)
                 await nursery.start(self._monitoring.run)
                 nursery.start_soon(self._router.run, self._on_connected, name="router")
@@ -101,6 +105,21 @@ class JetStreamService:
 
     # Startup.
 
+    def _start_clustering(self, nursery: trio.Nursery) -> None:
+        core = self._core
+        if not core.settings.standalone:
+            nursery.start_soon(migrate_leaders, core.meta.machine, core.nodes, core.leaders, core.reconciler)
+        if core.nodes.local.has_gateway and (system := core.publisher.system) is not None:
+            subjects = core.publisher.subjects
+            core.store.subscribe(
+                [
+                    (system, subjects.domain_hello, "", ANNOUNCEMENT_TAG),
+                    (system, META_GROUP, subjects.group_id, ANNOUNCEMENT_TAG),
+                ]
+            )
+            # Interest and requests cross a gateway on different connections, so a request could overtake its inbox.
+            core.requester.open_inbox(system, subjects.inbox_prefix(core.leaders.local_id))
+
     async def _start_up(self, nursery: trio.Nursery) -> None:
         """Open this node's streams, then report readiness. In a cluster, the wait for peers is bounded."""
         core, served = self._core, trio.Event()
@@ -115,7 +134,9 @@ class JetStreamService:
         core.source_links.enable()
         # Announcements use the system account's route, but clients need the route of their own account too.
         with trio.move_on_after(JOIN_TIMEOUT_S):
-            while any(peer.server_id not in self._router.info.connected for peer in core.nodes.online_nodes()[1:]):
+            while not all(
+                self._router.info.reaches(peer.server_id, peer.cluster) for peer in core.nodes.online_nodes()[1:]
+            ):
                 await trio.sleep(POLL_S)
         await self._monitoring.publish_stats()
         await core.interest.flush(next(iter(core.registry.accounts)))
@@ -173,6 +194,7 @@ class JetStreamService:
             while events := engine.events(at_most=EVENTS_MAX):
                 for event in events:
                     self._handle_event(event, nursery)
+                self._node.on_dropped_events(engine.dropped_events())
                 await trio.lowlevel.checkpoint()
 
     def _handle_event(self, event: Event, nursery: trio.Nursery) -> None:
@@ -199,6 +221,9 @@ class JetStreamService:
         before = self._router.info
         self._router.on_info(text)
         info = self._router.info
+        self._core.meta_group.supercluster.on_router_info(info)
+        disconnected = tuple(sorted(info.disconnected_accounts))
+        self._core.nodes.update_local(replace(self._core.nodes.local, disconnected_accounts=disconnected))
         self._core.nodes.announce()
         if info.joins_nats_server:
             self._core.meta_group.forbid_bootstrap()

@@ -11,6 +11,7 @@ from services.jetstream_node.api.assignments import StreamAssigner
 from services.jetstream_node.api.backup_handlers import BackupHandlers
 from services.jetstream_node.api.cluster_handlers import ClusterHandlers
 from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
+from services.jetstream_node.api.dead_letter_check import DeadLetterCheck
 from services.jetstream_node.api.dispatcher import ApiDispatcher, map_handlers
 from services.jetstream_node.api.import_handler import ImportHandler
 from services.jetstream_node.api.maintenance import Maintenance
@@ -44,6 +45,7 @@ from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.capacity import Capacity
+from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.registry import Account, Registry
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.transport.interest import InterestWatches
@@ -101,11 +103,18 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     )
     domain, system = settings.domain, next((account for account in accounts.values() if account.is_system), None)
     publisher = Publisher(
-        resources.engine, cluster_subjects(options), system=system.number if system else None, domain=domain
+        resources.engine, cluster_subjects(options, file), system=system.number if system else None, domain=domain
     )
     registry, leaders = Registry(accounts), LeaderTracker(file.node_id)
+    dead_letters = DeadLetterSubjects(publisher.subjects, system=publisher.system)
     store = WorkerClient(
-        worker, account_id_of=resources.numbers.number, domain=domain, payload_bytes_max=settings.max_payload, log=log
+        worker,
+        account_id_of=resources.numbers.number,
+        domain=domain,
+        payload_bytes_max=settings.max_payload,
+        dead_letters=dead_letters,
+        log=log,
+        qualified_acks=options.feature_flags.js_ack_fc_v2,
     )
 
     def on_change(change: AssignmentChange) -> None:
@@ -117,10 +126,13 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         return reconciler.is_idle()
 
     meta = MetaStore(store, resources.directory, keys=resources.keys, on_change=on_change, can_checkpoint=is_idle)
-    requester, interest = Requester(store, publish=resources.engine.publish), InterestWatches(store)
-    source_links = SourceLinks(store, requester, domain=domain)
-    lifecycle = StreamLifecycle(store, domain=domain, source_links=source_links, advise=publisher.advise)
-    reconciler = Reconciler(meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, log=log)
+    requester = Requester(store, publish=resources.engine.publish, use_scopes=options.feature_flags.js_api_reply_v2)
+    interest = InterestWatches(store)
+    source_links = SourceLinks(store, requester, domain=domain, log=log)
+    lifecycle = StreamLifecycle(
+        store, domain=domain, source_links=source_links, dead_letters=dead_letters, advise=publisher.advise
+    )
+    reconciler = Reconciler(meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, log=log, domain=domain)
     local = Announcement(
         node_id=worker.peer_id[0],
         storage_epoch=worker.peer_id[1],
@@ -133,11 +145,16 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         memory_bytes=settings.memory_bytes,
         file_bytes=settings.file_bytes,
         store_format_max=STORE_FORMAT_MAX,
+        guest_of=file.guest_of,
+        has_gateway=not settings.standalone and options.gateway is not None and options.gateway.port != 0,
     )
     nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
     meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
     context = ClusterContext(
-        cluster=settings.cluster, system_account=system.name if system else "", name_of=nodes.name_of
+        cluster=settings.cluster,
+        system_account=system.name if system else "",
+        name_of=nodes.name_of,
+        cluster_of=nodes.cluster_of,
     )
     info_builder = InfoBuilder(
         store,
@@ -189,7 +206,16 @@ def build_api(core: Core) -> Api:
     )
     handlers = map_handlers(
         StreamHandlers(store, assigner, core.rpc, core.info_builder, capacity, settings),
-        ConsumerHandlers(core.lifecycle, store, info_builder=core.info_builder, capacity=capacity, settings=settings),
+        ConsumerHandlers(
+            core.lifecycle,
+            store,
+            info_builder=core.info_builder,
+            capacity=capacity,
+            settings=settings,
+            dead_letters=DeadLetterCheck(
+                core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
+            ),
+        ),
         ClusterHandlers(core.reconciler, core.meta, assigner, core.registry, core.nodes, settings),
         BackupHandlers(store, assigner, core.rpc, backups, capacity, settings),
         ImportHandler(store, max_payload=settings.max_payload),

@@ -67,6 +67,8 @@ class WorkerEvents:
         match incident.what:
             case "checkpoint_wanted":
                 self._meta.checkpoint()
+            case "readable" | "unreadable":
+                self._reconciler.on_readable_change(group, incident.what == "readable")
             case "diverged":
                 self._meta_group.on_diverged()
             case "unknown_format":

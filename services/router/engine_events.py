@@ -36,6 +36,7 @@ from services.shared.engine.events import (
     PermissionViolation,
     ProtocolTrace,
     SlowConsumer,
+    TraceReported,
 )
 from services.shared.role_link.handover import is_link
 from services.shared.system.events import EventClient
@@ -168,7 +169,7 @@ class EventDispatcher:
                     self._leafnodes.on_error(event.cid, event.text)
             case ClientInfoReceived():
                 self._check_info(event.cid, event.json)
-            case MessageTraced():
+            case MessageTraced() | TraceReported():
                 self._system.on_message_traced(event)
             case ProtocolTrace():
                 self._trace(event)

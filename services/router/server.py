@@ -126,7 +126,9 @@ class Router:
             self._start_jwt_expiry()
         self._start_role_links(self._system.start(nursery))
         if layers.gateways is not None:
-            self._dispatcher.add_peer_handler(self._cluster.start_gateways(nursery, layers.gateways))
+            gateways = self._cluster.start_gateways(nursery, layers.gateways)
+            self._dispatcher.add_peer_handler(gateways)
+            self._roles.watch_gateways(gateways)
             self._system.events.has_gateways = True
         if layers.routes is not None:
             routes = self._cluster.start_routes(nursery, layers.routes)
@@ -163,7 +165,7 @@ class Router:
     def _attach_leafnodes(self, service: LeafnodeService) -> None:
         self._dispatcher.set_leafnode_handler(service)
         self._client_setup.leafnodes = service
-        self._roles.watch_hubs(service.connect_handler.shared_domain)
+        self._roles.watch_hubs(service.connect_handler.shared_domain, service.outages)
         service.connect_handler.on_connected = self._system.on_leafnode_connected
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:

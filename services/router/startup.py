@@ -12,6 +12,7 @@ from typing import Final
 
 from services.router.accounts.imports import install_imports
 from services.router.accounts.permissions import PermissionCache
+from services.router.accounts.tracing import install_tracing
 from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
 from services.router.config.compiler import (
     accepts_during_startup,
@@ -86,6 +87,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
             engine, build_pool_config(enabled_cluster(plan.options), accounts, system), accounts, system, numbers
         )
     install_imports(engine, numbers, server_name=config.server_name, before={}, after=config.imports)
+    install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
     connect_handler = ConnectHandler(
         engine=engine, config=config, numbers=numbers, permission_cache=permission_cache, counts=counts, log=log

@@ -331,16 +331,20 @@ class SupervisorLoop:
             self._log.write("ERR", f"{exit_message} in lame duck mode")
             self._end_lame_duck_if_finished()
             return
-        self._schedule_restart(process, exit_message)
+        is_requested = os.waitstatus_to_exitcode(status) == os.EX_TEMPFAIL
+        self._schedule_restart(process, exit_message, is_requested=is_requested)
 
-    def _schedule_restart(self, process: RoleProcess, exit_message: str) -> None:
+    def _schedule_restart(self, process: RoleProcess, exit_message: str, *, is_requested: bool) -> None:
         name = process.spec.name
         now_ns = time.monotonic_ns()
         decision = self._restarts.on_exit(name, ready_since_ns=process.ready_since_ns, now_ns=now_ns)
         match decision:
             case RestartAt():
                 wait_ms = (decision.at_ns - now_ns) // 1_000_000
-                self._log.write("ERR", f"{exit_message}, restarting {f'in {wait_ms} ms' if wait_ms else 'immediately'}")
+                self._log.write(
+                    "INF" if is_requested else "ERR",
+                    f"{exit_message}, restarting {f'in {wait_ms} ms' if wait_ms else 'immediately'}",
+                )
             case GiveUp():
                 self._log.write("ERR", exit_message)
                 reason = f"it exited {decision.failed_starts} times before becoming ready"

@@ -27,10 +27,10 @@ class OperatedCluster:
         self.routes = addresses(*self.names)
         self._options = options or {}
 
-    def start(self, *names, clustered=True, jetstream=""):
+    def start(self, *names, clustered=True, jetstream="", more=""):
         routes = ", ".join(f'"nats://{address}"' for address in self.routes.values())
         for name in names or self.names:
-            config = ACCOUNTS + self.fleet.jetstream(name, jetstream)
+            config = ACCOUNTS + self.fleet.jetstream(name, jetstream) + more + "\n"
             if clustered and len(self.names) > 1:
                 config += f'cluster {{ name: C, listen: "{self.routes[name]}", routes: [{routes}] }}'
             self.fleet.start(name, config, monitoring=True, **self._options.get(name, {}))
@@ -86,12 +86,14 @@ class OperatedCluster:
 
             await eventually(is_replicated, within_s=RECOVERY_S)
 
-    async def check_serving(self, stream="ORDERS", *, at="n1", count=20):
+    async def check_serving(self, stream="ORDERS", *, at="n1", count=20, deleted=0):
         """Wait until a stream has `count` messages, then publish one more."""
         async with self.client(at) as js:
             await js.wait_for_messages(stream, count, within_s=RECOVERY_S)
-            ack = await eventually(lambda: try_publish(js, f"{stream}.new", f"after {count}"), within_s=RECOVERY_S)
-            assert ack["seq"] == count + 1
+            ack = await eventually(
+                lambda: try_publish(js, f"{stream}.new", f"after {count + deleted}"), within_s=RECOVERY_S
+            )
+            assert ack["seq"] == count + deleted + 1
 
 
 async def try_request(js, subject, body=b"", *fields):

@@ -1,12 +1,15 @@
 """Stores in released formats open without loss. Unknown formats are rejected and left unmodified."""
 
+import json
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from services.shared.files.atomic_write import read_checksummed
 from tests.durability.operated import ACCOUNTS, OperatedCluster
 from tests.durability.write_stores import STORES
+from tests.kit.eventually import eventually
 from tests.kit.servers import ServerKind, expect_start_failure
 from tests.kit.tools import Tool
 
@@ -30,6 +33,31 @@ async def test_format_1_store_opens(fleet, name):
         assert [(await js.next_delivery()).payload for _ in expected] == expected
         assert (await js.publish("ORDERS.new"))["seq"] == 22
     assert "quarantine" not in fleet.logs()
+
+
+@pytest.mark.parametrize("name", ["plain", "cluster"])
+async def test_format_2_features_wait_for_finalize(fleet, name):
+    unpack(name, fleet.folder)
+    cluster = OperatedCluster(fleet, STORES[name][0]).start()
+    await cluster.wait_healthy()
+    await cluster.wait_for_log("n1", "JetStream uses stored format 1")
+    timers = {"name": "TIMERS", "allow_msg_schedules": True}
+    async with cluster.client() as js:
+        assert "finalize the upgrade" in await js.expect_api_error("STREAM.CREATE.TIMERS", 10185, **timers)
+    cluster.stop(*cluster.names)
+
+    def stored_version():
+        return json.loads(read_checksummed(str(cluster.store("n1") / "jetstream/streams.json")))["version"]
+
+    assert stored_version() == 1
+    await cluster.start(more="fleet { auto_finalize: true }").wait_healthy()
+    async with cluster.client() as js:
+        await js.create_stream_when_ready(**timers)
+    await eventually(lambda: stored_version() == 2)
+    await cluster.check_serving(count=20, deleted=1)
+    for node in cluster.names:
+        fleet.kill(node)
+    await cluster.start().check_serving(count=21, deleted=1)
 
 
 async def test_format_1_resolver_directory_authenticates_users(fleet):

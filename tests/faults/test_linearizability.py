@@ -2,13 +2,16 @@
 
 import base64
 import os
+import re
 import signal
 
 import trio
 
-from tests.durability.operated import RECOVERY_S, OperatedCluster, try_request
+from tests.durability.operated import RECOVERY_S, OperatedCluster
 from tests.faults.lengths import cycles
+from tests.kit.direct_gets import STALE, try_direct_get, try_exchange
 from tests.kit.eventually import consistently, eventually
+from tests.kit.jetstream import header_block
 
 
 class Register:
@@ -19,6 +22,7 @@ class Register:
     def __init__(self):
         self.values = {}
         self.newest = 0
+        self.readers = set()
 
     def observe(self, revision, value, *, at_least):
         assert revision >= at_least, "a stale read"
@@ -32,7 +36,8 @@ class Register:
                 revision = message["seq"]
                 self.observe(revision, base64.b64decode(message["data"]), at_least=before)
                 before, value = self.newest, f"{node} after {revision}".encode()
-                reply = await try_request(js, "KV.new", value, f"Nats-Expected-Last-Subject-Sequence: {revision}")
+                expected = header_block(f"Nats-Expected-Last-Subject-Sequence: {revision}")
+                reply = await try_exchange(js, "KV.new", value, headers=expected, within_s=1)
                 if reply and reply.payload and "error" not in reply.json():
                     assert reply.json()["seq"] == revision + 1, "a write came between the comparison and the set"
                     self.observe(revision + 1, value, at_least=before + 1)
@@ -41,6 +46,21 @@ class Register:
         async with cluster.client(node) as js:
             await consistently(read_and_set, for_s=float("inf"))
 
+    async def read_directly(self, cluster, node):
+        """Read from the node's own replica. Answers that are not marked as stale must be linearizable."""
+        async with cluster.client(node) as js:
+            while True:
+                before = self.newest
+                answer = await try_direct_get(js, "KV.KV.new", within_s=1)
+                if answer and STALE not in answer.header and not answer.header.startswith(b"NATS/1.0 503"):
+                    revision = int(re.search(rb"Nats-Sequence: (\d+)", answer.header)[1])
+                    self.observe(revision, answer.payload, at_least=before)
+                    self.readers.add(node)
+
+    async def wait_for_readers(self, nodes):
+        self.readers.clear()
+        await eventually(lambda: self.readers == set(nodes), within_s=RECOVERY_S, what="a read on every node")
+
     async def wait_for_progress(self):
         target = self.newest + 10
         await eventually(lambda: self.newest >= target, within_s=RECOVERY_S, what="ten writes")
@@ -48,7 +68,7 @@ class Register:
 
 async def test_j11_key_is_linearizable_across_failovers(fleet):
     cluster, register = OperatedCluster(fleet).start(), Register()
-    await cluster.seed("KV", num_replicas=3, max_msgs_per_subject=1)
+    await cluster.seed("KV", num_replicas=3, max_msgs_per_subject=1, allow_direct=True)
     for crashes in [False, True] * cycles(1):
         await cluster.wait_healthy()
         async with cluster.client() as js:
@@ -56,10 +76,13 @@ async def test_j11_key_is_linearizable_across_failovers(fleet):
         async with trio.open_nursery() as nursery:
             for node in cluster.names:
                 nursery.start_soon(register.contend, cluster, node)
+                nursery.start_soon(register.read_directly, cluster, node)
+            await register.wait_for_readers(cluster.names)
             await register.wait_for_progress()
             pid = fleet[leader].role_pid("nf-jetstream")
             os.kill(pid, signal.SIGSTOP)
             await register.wait_for_progress()
             os.kill(pid, signal.SIGKILL if crashes else signal.SIGCONT)
             await register.wait_for_progress()
+            await register.wait_for_readers(cluster.names)
             nursery.cancel_scope.cancel()

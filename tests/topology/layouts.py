@@ -18,7 +18,8 @@ accounts {{
     jetstream: enabled, users: [{{user: app, password: app}}]
     exports: [
       {{service: "$JS.API.>", response_type: stream}}
-      {", ".join(f'{{{kind}: "{subject}"}}' for kind, subject in SHARED)}
+      {", ".join(f'{{service: "{subject}", allow_trace: true}}' for subject in SERVICES)}
+      {", ".join(f'{{stream: "{subject}"}}' for subject in STREAMS)}
     ]
   }}
   GUEST {{
@@ -118,6 +119,22 @@ def gateway(fleet):
     return {"far": Site(fleet["far"], leader="n1")}
 
 
+def supercluster(fleet):
+    """Three replicas fit only in HUB. FAR has one JetStream node and one server without JetStream."""
+    ports, routes = addresses("n1", "n2", "n3", "far", "far_no_jetstream"), addresses("far", "far_no_jetstream")
+    urls = f'gateways: [{{name: HUB, url: "tls://{ports["n2"]}"}}, {{name: FAR, url: "tls://{ports["far"]}"}}]'
+
+    def block(name, cluster_name):
+        return f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", {fleet.tls(f"gateway-{name}")}\n{urls} }}\n'
+
+    start_hub(fleet, {name: block(name, "HUB") for name in ("n1", "n2", "n3")})
+    for name, jetstream in (("far", fleet.jetstream("far", "domain: hub")), ("far_no_jetstream", IN_HUB_DOMAIN)):
+        cluster = fleet.secured_cluster(name, cluster="FAR", listen=routes[name], routes=routes.values())
+        fleet.start(name, ACCOUNTS + jetstream + cluster + block(name, "FAR"))
+    sites = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
+    return {"far": sites["far"], "import": via_import(sites["far_no_jetstream"])}
+
+
 class Operator:
     """An operator with a system account and an account that may use JetStream."""
 
@@ -169,6 +186,7 @@ LAYOUTS = {
     # nats-server places streams on the leafnode itself, where three replicas do not fit.
     shared_domain: (OURS, ["no_jetstream", "extending"]),
     gateway: (BOTH, ["far"]),
+    supercluster: (OURS, ["far", "import"]),
     operator_mode: (BOTH, ["follower"]),
     separate_roles: (OURS, ["direct"]),
     several_routers: (OURS, ["leader", "follower", "import"]),

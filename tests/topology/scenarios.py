@@ -8,7 +8,12 @@ import random
 from nats.js.api import ObjectStoreConfig
 
 from tests.kit.eventually import eventually_in_asyncio
+from tests.topology.consumer_scenarios import delayed_nak
+from tests.topology.read_scenarios import direct_get_after_write, direct_get_from_mirror
+from tests.topology.schedule_scenarios import scheduled_message
 from tests.topology.sites import WAIT_S
+from tests.topology.sourcing_scenarios import source_from_existing_consumer
+from tests.topology.tracing_scenarios import TRACING_SCENARIOS
 
 PAYLOADS = [b"%d" % number for number in range(30)]
 
@@ -143,15 +148,21 @@ async def backup(session):
 
 
 SCENARIOS = [
+    delayed_nak,
     publish_with_ack,
     pull,
     push_with_flow_control,
     kv_watch,
     direct_get,
+    direct_get_after_write,
+    direct_get_from_mirror,
     large_object,
     mirror,
     source,
+    source_from_existing_consumer,
     republish,
     advisories,
     backup,
+    scheduled_message,
+    *TRACING_SCENARIOS,
 ]

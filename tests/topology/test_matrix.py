@@ -8,7 +8,9 @@ import pytest
 
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
+from tests.topology.dead_letter_scenarios import dead_letters
 from tests.topology.layouts import LAYOUTS
+from tests.topology.read_scenarios import direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
 
@@ -17,6 +19,10 @@ def applies(kind, site, scenario):
     """Exclude the cases that nats-server 2.15.1 fails: a restore through an import and a pull through
     `default_js_domain`.
     """
+    if scenario is dead_letters:
+        return kind is ServerKind.NATSFLEET
+    if scenario in (direct_get_after_write, direct_get_from_mirror):
+        return kind is ServerKind.NATSFLEET  # nats-server does not mark stale answers
     return kind is ServerKind.NATSFLEET or (site, scenario) not in (("import", backup), ("default_domain", pull))
 
 
@@ -31,7 +37,7 @@ CELLS = [
     for layout, (kinds, sites) in LAYOUTS.items()
     for kind in kinds
     for site in sites
-    for scenario in SCENARIOS
+    for scenario in (*SCENARIOS, dead_letters)
     if applies(kind, site, scenario)
 ]
 

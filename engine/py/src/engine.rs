@@ -4,8 +4,9 @@ use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 
 use natsfleet_core::connections::{
-    Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAccounts, TimeoutOverrides,
+    Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RemoteServer, RouteAccounts, TimeoutOverrides,
 };
+use natsfleet_core::engine::LocalServer;
 use natsfleet_core::engine::{Engine as Core, Settings};
 use natsfleet_core::protocol::errors::CloseReason;
 use natsfleet_core::protocol::{ConnKind, ConnectOptions};
@@ -126,6 +127,7 @@ pub(crate) struct HandoverArgs {
     auth_timeout_ns: Option<u64>,
     connect_optional: bool,
     no_auth_rule: Option<NoAuthRuleParts>,
+    remote: Option<(String, bool, bool, Vec<u8>)>,
     leaf: (Vec<u8>, bool),
     origins: (bool, bool, bool),
     peer_hash: Vec<u8>,
@@ -193,6 +195,9 @@ impl From<HandoverArgs> for Admission {
             auth_timeout_ns: handover.auth_timeout_ns,
             connect_optional: handover.connect_optional,
             no_auth_rule: handover.no_auth_rule.map(|config| Arc::new(config.into())),
+            remote: handover.remote.map(|(name, traces, identifies_requesters, metadata)| {
+                Box::new(RemoteServer { name, traces, identifies_requesters, metadata: metadata.into() })
+            }),
             leaf: LeafnodeInfo { cluster: handover.leaf.0.into(), isolated: handover.leaf.1 },
             origin_support: OriginSupport {
                 clustered: handover.origins.0,
@@ -267,6 +272,17 @@ impl Engine {
     fn configure(&self, limits: Limits) {
         let settings = limits.into();
         self.forwarder.submit(move |event_loop| event_loop.engine().set_settings(settings));
+    }
+
+    /// Sets an account's trace destination and sampling percentage.
+    fn set_trace_destination(&self, account: u32, destination: Option<(Vec<u8>, u32)>) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_trace_destination(account, destination));
+    }
+
+    /// Describes this node for the identity of JetStream API clients.
+    fn set_local_server(&self, name: String, cluster: String, system_account: Option<u32>) {
+        let server = LocalServer { name, cluster, system_account };
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_local_server(server));
     }
 
     /// Creates an account or replaces its mappings.

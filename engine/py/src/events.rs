@@ -1,7 +1,9 @@
 //! Converts events to tuples whose first element is the name of a class in `services/shared/engine/events.py`.
 
 use natsfleet_core::imports::Outcome;
-use natsfleet_core::monitoring::{AcceptInfo, Direction, Event, TraceStep, Traffic, Violation};
+use natsfleet_core::monitoring::{
+    AcceptInfo, Direction, Event, TraceOrigin, TraceStep, TracedConn, Traffic, Violation,
+};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
@@ -26,11 +28,32 @@ pub fn accept_tuple<'py>(py: Python<'py>, accept_info: &AcceptInfo) -> AcceptTup
     )
 }
 
+/// `(kind, cid, name, error)`
+fn traced_conn(conn: &TracedConn) -> (&str, u64, &str, &str) {
+    (conn.kind.public_name(), conn.cid, &conn.name, &conn.error)
+}
+
+fn trace_origin<'py>(py: Python<'py>, origin: &TraceOrigin) -> PyResult<Bound<'py, PyAny>> {
+    let bytes = |b: &[u8]| PyBytes::new(py, b);
+    Ok(match origin {
+        TraceOrigin::Ingress(ingress) => {
+            let subjects = (bytes(&ingress.destination), bytes(&ingress.subject), bytes(&ingress.mapped));
+            let (conn, header) = (traced_conn(&ingress.conn), bytes(&ingress.header));
+            ("TraceIngress", conn, ingress.account, subjects, header, ingress.bytes, ingress.gzip)
+                .into_pyobject(py)?
+                .into_any()
+        }
+        TraceOrigin::Role { cid, id } => ("TracingRole", cid, id).into_pyobject(py)?.into_any(),
+    })
+}
+
 fn traced_step<'py>(py: Python<'py>, step: &TraceStep) -> PyResult<Bound<'py, PyAny>> {
     let bytes = |b: &[u8]| PyBytes::new(py, b);
     let tuple = match step {
-        TraceStep::Egress { cid, account, subject, queue } => {
-            ("EgressStep", account, cid, bytes(subject), bytes(queue)).into_pyobject(py)?.into_any()
+        TraceStep::Egress { conn, account, subject, queue, hop } => {
+            ("EgressStep", account, traced_conn(conn), bytes(subject), bytes(queue), bytes(hop))
+                .into_pyobject(py)?
+                .into_any()
         }
         TraceStep::StreamExport { account, to } => {
             ("StreamExportStep", account, bytes(to)).into_pyobject(py)?.into_any()
@@ -85,23 +108,10 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
                 .into_pyobject(py)?
                 .into_any()
         }
-        Event::MessageTrace {
-            cid,
-            account,
-            destination,
-            subject,
-            mapped,
-            header,
-            bytes: size,
-            gzip,
-            steps,
-            omitted,
-        } => {
+        Event::TraceReport { id, steps } => ("TraceReported", id, bytes(&steps)).into_pyobject(py)?.into_any(),
+        Event::MessageTrace { id, origin, awaited, steps, omitted } => {
             let steps = steps.iter().map(|step| traced_step(py, step)).collect::<PyResult<Vec<_>>>()?;
-            let subjects = (bytes(&destination), bytes(&subject), bytes(&mapped));
-            ("MessageTraced", cid, account, subjects, bytes(&header), size, gzip, steps, omitted)
-                .into_pyobject(py)?
-                .into_any()
+            ("MessageTraced", id, trace_origin(py, &origin)?, awaited, steps, omitted).into_pyobject(py)?.into_any()
         }
         Event::Violation { cid, kind, subject, queue, sid } => {
             let kind = match kind {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use natsfleet_core::engine::LocalServer;
 use natsfleet_core::monitoring::AcceptInfo;
 use natsfleet_drive::{FeedStatus, ManualDriver};
 use pyo3::prelude::*;
@@ -114,6 +115,17 @@ impl ManualEngine {
     /// Replaces the limits.
     fn configure(&mut self, limits: Limits) {
         self.manual.engine().set_settings(limits.into());
+    }
+
+    /// Sets an account's trace destination and sampling percentage.
+    fn set_trace_destination(&mut self, account: u32, destination: Option<(Vec<u8>, u32)>) {
+        self.manual.engine().set_trace_destination(account, destination);
+    }
+
+    /// Describes this node for the identity of JetStream API clients.
+    fn set_local_server(&mut self, name: String, cluster: String, system_account: Option<u32>) {
+        let server = LocalServer { name, cluster, system_account };
+        self.manual.engine().set_local_server(server);
     }
 
     /// Creates an account or replaces its mappings.

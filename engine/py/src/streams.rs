@@ -29,6 +29,8 @@ pub(crate) struct StreamIdentity {
     origin: u64,
     domain: String,
     ack_account: String,
+    system_account: Option<u32>,
+    dead_letter_prefix: String,
     seed: u64,
     payload_bytes_max: u64,
 }
@@ -42,6 +44,8 @@ impl From<StreamIdentity> for StreamSetup {
             process_id: identity.origin,
             domain: identity.domain,
             ack_account: identity.ack_account,
+            system_account: identity.system_account,
+            dead_letter_prefix: identity.dead_letter_prefix,
             seed: identity.seed,
             payload_bytes_max: identity.payload_bytes_max,
             in_memory: false,
@@ -173,9 +177,9 @@ impl Streams {
     }
 
     /// Sets an account's storage limits, or the server's if `account` is `None`.
-    #[pyo3(signature = (account, memory, file))]
-    fn set_limits(&self, account: Option<u32>, memory: Option<u64>, file: Option<u64>) {
-        self.inner.set_limits(account, StorageLimits { memory, file });
+    #[pyo3(signature = (account, memory, file, tier))]
+    fn set_limits(&self, account: Option<u32>, memory: Option<u64>, file: Option<u64>, tier: usize) {
+        self.inner.set_limits(account, StorageLimits { memory, file, tier });
     }
 
     /// Changes a group's members to `nodes`.

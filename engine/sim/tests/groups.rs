@@ -35,9 +35,19 @@ const PINNED_SHORT: [(u64, u32); 2] = [(501_513, 5), (606_098, 3)];
 const EXTRA_SEEDS: u64 = 300;
 
 fn run(seed: u64, nodes: u32, steps: usize, real_streams: bool) -> Outcome {
-    let repro = format!("--seed {seed} --nodes {nodes} --steps {steps} --whole {}", u8::from(real_streams));
+    run_config(seed, SimConfig { nodes, steps, real_streams, replica_reads: false, traced: None })
+}
+
+fn run_with_reads(seed: u64, nodes: u32) -> Outcome {
+    run_config(seed, SimConfig { nodes, steps: 1000, real_streams: true, replica_reads: true, traced: None })
+}
+
+fn run_config(seed: u64, config: SimConfig) -> Outcome {
+    let (whole, reads) = (u8::from(config.real_streams), u8::from(config.replica_reads));
+    let repro =
+        format!("--seed {seed} --nodes {} --steps {} --whole {whole} --reads {reads}", config.nodes, config.steps);
     let repro = format!("reproduce with: natsfleet-sim-raft {repro}");
-    match std::panic::catch_unwind(|| simulate(seed, SimConfig { nodes, steps, real_streams, traced: None })) {
+    match std::panic::catch_unwind(|| simulate(seed, config)) {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(failure)) => panic!("{failure}\n{repro}"),
         Err(_) => panic!("panicked; {repro}"),
@@ -58,23 +68,29 @@ fn regression_seeds_pass() {
 }
 
 #[test]
+fn snapshot_survives_a_late_duplicate_of_its_first_chunk() {
+    run_config(251, SimConfig { nodes: 5, steps: 5000, real_streams: true, replica_reads: true, traced: None });
+}
+
+#[test]
 fn fixed_seed_range_passes() {
     // Fixed seeds keep this test stable; `make faults` explores new ones.
     let first = 1_000_000;
     let sum =
-        sum_over(first..first + EXTRA_SEEDS, |seed| run(seed, 3 + 2 * (seed % 2) as u32, 1000, true), Outcome::add);
+        sum_over(first..first + EXTRA_SEEDS, |seed| run_with_reads(seed, 3 + 2 * (seed % 2) as u32), Outcome::add);
     // Guard against runs that exercise nothing.
     assert!(
         sum.committed as u64 > 50 * EXTRA_SEEDS && sum.crashes as u64 > EXTRA_SEEDS && sum.snapshots > 0,
         "{sum:?}"
     );
+    assert!(sum.replica_reads as u64 > 50 * EXTRA_SEEDS, "{sum:?}");
     assert!(sum.durability_checks as u64 > EXTRA_SEEDS, "{sum:?}");
 }
 
 #[test]
 fn simulation_is_deterministic() {
     for seed in 0..10 {
-        assert_eq!(run(seed, 3, 1000, true), run(seed, 3, 1000, true));
+        assert_eq!(run_with_reads(seed, 3), run_with_reads(seed, 3));
     }
 }
 

@@ -6,8 +6,8 @@
 //! Decoding stops silently at malformed data. Detecting corruption is left to the WAL's checksums.
 
 use crate::encoding::binary::Reader;
+use crate::formats::Format;
 
-const VERSION: u8 = 1;
 /// Version and time.
 const HEADER_BYTES: usize = 9;
 /// Size of an intake record before its subject. The record's length field excludes itself.
@@ -29,13 +29,29 @@ pub enum RecordKind {
     Command = 5,
     /// A message from a mirror or source, ready to store.
     Sourced = 6,
+    /// A scheduled message, or a setting of the leader that publishes are checked against. From format 2 on.
+    Publisher = 7,
+    /// A consumer restarted a redelivery timer or passed over messages. Format 2.
+    ConsumerProgress = 8,
+    /// A step in moving a dead letter to its target stream.
+    DeadLetter = 9,
 }
 
 impl RecordKind {
     fn from_code(number: u8) -> Option<Self> {
-        [Self::Publishes, Self::Time, Self::Deliveries, Self::Ack, Self::Command, Self::Sourced]
-            .into_iter()
-            .find(|&kind| kind as u8 == number)
+        [
+            Self::Publishes,
+            Self::Time,
+            Self::Deliveries,
+            Self::Ack,
+            Self::Command,
+            Self::Sourced,
+            Self::Publisher,
+            Self::ConsumerProgress,
+            Self::DeadLetter,
+        ]
+        .into_iter()
+        .find(|&kind| kind as u8 == number)
     }
 }
 
@@ -54,9 +70,17 @@ impl EntryBuilder {
     /// Like `new`, but reuses a buffer.
     pub fn with_buffer(mut bytes: Vec<u8>, now_ns: i64) -> Self {
         bytes.clear();
-        bytes.push(VERSION);
+        bytes.push(Format::NEWEST as u8);
         bytes.extend_from_slice(&now_ns.to_le_bytes());
         Self { bytes }
+    }
+
+    /// Sets the entry's format, which is the newest by default.
+    pub fn with_format(mut self, format: Format) -> Self {
+        if let Some(version) = self.bytes.first_mut() {
+            *version = format as u8;
+        }
+        self
     }
 
     /// Appends complete intake records published to this stream.
@@ -100,11 +124,14 @@ pub(crate) fn push_record(out: &mut Vec<u8>, kind: RecordKind, body: impl FnOnce
 /// Returns an entry's timestamp and records, or `None` for an unknown version.
 pub(crate) fn decode(data: &[u8]) -> Option<(i64, Records<'_>)> {
     let mut rest = Reader(data);
-    if rest.u8()? != VERSION {
-        return None;
-    }
+    Format::from_version(rest.u8()?)?;
     let now_ns = rest.i64()?;
     Some((now_ns, Records(rest)))
+}
+
+/// Returns an entry's format, or `None` for an unknown version.
+pub(crate) fn format_of(data: &[u8]) -> Option<Format> {
+    Format::from_version(*data.first()?)
 }
 
 /// Whether this release knows the entry's version and all its kinds of record.

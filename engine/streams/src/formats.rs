@@ -1,5 +1,26 @@
 //! Magic numbers and format versions of stored files (`docs/formats.md`).
 
+/// The version of a stream's entries and checkpoints. It also selects the rules by which an entry is applied, so that
+/// a replay, and a replica on an older release, reach the same state as the leader that proposed the entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Format {
+    /// Written until the operator finalizes the upgrade.
+    V1 = 1,
+    /// Adds schedules, dead letters and further replicated consumer state.
+    V2 = 2,
+}
+
+impl Format {
+    /// The newest format of this release.
+    pub const NEWEST: Self = Self::V2;
+
+    /// Returns `None` for a version that this release does not know.
+    pub fn from_version(version: u8) -> Option<Self> {
+        [Self::V1, Self::V2].into_iter().find(|&format| format as u8 == version)
+    }
+}
+
 /// The first eight bytes of a kind of file: a name, then the version in decimal digits.
 #[derive(Debug, Clone, Copy)]
 pub struct Magic {

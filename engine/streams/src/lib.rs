@@ -9,10 +9,10 @@
 //! |---|---|
 //! | `stream` | the state machine that coordinates the parts below |
 //! | `backup` | backup archives |
-//! | `sourcing` | mirrors and sources |
+//! | `sourcing`, `dead_letters` | mirrors and sources; messages that consumers give up |
 //! | `publish` | validation, deduplication, batches and PubAcks |
 //! | `retention`, `query` | limits, expiry and retention policies; direct get, message get and stream info |
-//! | `consumer`, `raft` | delivery and acks; replication |
+//! | `consumer`, `raft`, `schedule` | delivery and acks; replication; message schedules |
 //! | `api`, `entry`, `store`, `wal` | configuration and output; Raft entry payloads; message blocks; the WAL |
 //! | `encoding`, `error_codes`, `formats` | binary fields, headers and times; API errors; file versions |
 #![forbid(unsafe_code)]
@@ -20,6 +20,7 @@
 mod api;
 pub mod backup;
 pub mod consumer;
+mod dead_letters;
 mod encoding;
 pub mod entry;
 pub mod error_codes;
@@ -28,7 +29,10 @@ mod publish;
 mod query;
 pub mod raft;
 mod retention;
+mod schedule;
 mod sourcing;
 pub mod store;
 pub mod stream;
 pub mod wal;
+
+pub use query::Freshness;

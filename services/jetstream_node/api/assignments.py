@@ -5,7 +5,7 @@ Callers validate requests first. Each node's `Reconciler` then acts on the commi
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
+from services.jetstream_node.meta.formats import check_stream_format
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.errors import ApiError
@@ -23,6 +24,8 @@ from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
 from services.jetstream_node.streams.registry import Account, Registry, Stream
+from services.jetstream_node.streams.source_validation import check_origins
+from services.jetstream_node.streams.sources import list_sources
 from services.shared.engine.operations import epoch
 from services.shared.engine.streams import META
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -48,11 +51,19 @@ class StreamAssigner:
         self._advise = advise
         self.lock: Final = trio.Lock()
 
-    async def create(self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0) -> Stream:
-        """Create a stream. It becomes available once its peers elect a leader."""
+    async def create(
+        self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0, reply: bytes = b""
+    ) -> Stream:
+        """Create a stream for the client that waits on `reply`. It becomes available once its peers elect a leader."""
+        machine = self._meta.machine
+        # A deployment without data has nothing to roll back to, so it starts with the newest format.
+        if not machine.has_held_streams and (newest := self._selector.common_format()) > machine.store_format:
+            await self._meta.commit(entries.Barrier(store_format=newest))
+        check_stream_format(machine, config)
+        check_origins(config, account.streams)
         if (current := epoch(self._leaders.term(META))) > self._meta.machine.epoch:
             await self._meta.commit(entries.Barrier(epoch=current))
-        peers = self._selector.place(config)
+        peers = self._selector.place_new(config, reply=reply)
         voters = tuple(map(self._selector.raft_peer, peers))
         entry = entries.CreateStream(account.name, config, created, peers, voters, restoring)
         if await self._meta.commit(entry) is None:
@@ -79,6 +90,9 @@ class StreamAssigner:
         self, account: Account, stream: Stream, config: StreamConfig, *, now: str, peers: tuple[int, ...] | None = None
     ) -> None:
         """Update a stream's configuration, and move it if `peers` is given."""
+        check_stream_format(self._meta.machine, config)
+        if list_sources(config) != list_sources(stream.config):
+            check_origins(config, account.streams)
         entry = entries.UpdateStream(account.name, config, peers, started="" if peers is None else now)
         if await self._meta.commit(entry) is None:
             raise ApiError(ErrorCode.STREAM_NOT_FOUND)
@@ -104,12 +118,21 @@ class StreamAssigner:
             return None
         if scales and moves:
             raise ApiError(ErrorCode.MOVE_AND_SCALE)
-        if stream.assignment.origin is not None:
-            is_move = stream.assignment.origin.config.placement != stream.assignment.config.placement
+        self._check_movable(stream)
+        return self._selector.place(stream, config)
+
+    def _check_movable(self, stream: Stream) -> None:
+        if (origin := stream.assignment.origin) is not None:
+            is_move = origin.config.num_replicas == stream.assignment.config.num_replicas
             raise ApiError(ErrorCode.MOVE_IN_PROGRESS if is_move else ErrorCode.RECONFIGURATION_IN_PROGRESS)
         if not self._selector.has_quorum(stream):
             raise ApiError(ErrorCode.STREAM_OFFLINE)
-        return self._selector.place(config, current_peers=stream.assignment.peers)
+
+    async def move_off(self, account: Account, stream: Stream, node_id: int, tags: Sequence[str], *, now: str) -> None:
+        """Move a stream off `node_id`, to nodes with `tags`, without changing its configuration."""
+        peers = self._selector.move_off(stream, node_id, tags)
+        self._check_movable(stream)
+        await self.update(account, stream, stream.config, now=now, peers=peers)
 
     async def replace_peer(self, account: Account, stream: Stream, node_id: int, *, now: str) -> None:
         """Move a stream's replica from `node_id` to another node."""
@@ -146,9 +169,7 @@ class StreamAssigner:
             current_peers = stream.assignment.peers
             for count in range(stream.config.num_replicas, len(current_peers), -1):
                 try:
-                    peers = self._selector.place(
-                        replace(stream.config, num_replicas=count), current_peers=current_peers
-                    )
+                    peers = self._selector.place(stream, replace(stream.config, num_replicas=count))
                 except ApiError:
                     continue
                 if set(peers) > set(current_peers):

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 from typing import IO
 
+from msgspec.structs import replace
+
 from services.jetstream_node.api import bodies
 from services.jetstream_node.api.assignments import StreamAssigner
 from services.jetstream_node.api.request import Request
+from services.jetstream_node.api.request_info import parse_client
+from services.jetstream_node.backup.archive import read_entry
 from services.jetstream_node.backup.consumers import build_restore_commands
 from services.jetstream_node.backup.transfer import BackupTransfers
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.schema.config import render_config
-from services.jetstream_node.schema.decoding import decode
+from services.jetstream_node.schema.decoding import decode, is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -49,9 +53,9 @@ class BackupHandlers:
 
     async def snapshot(self, request: Request) -> JsonObject:
         """Start a backup. Its chunks are sent after the response."""
-        stream = request.stream()
-        if not request.body:
+        if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
+        stream = request.stream()
         params = decode(request.body, bodies.Snapshot, strict=self._settings.options.strict)
         deliver = params.deliver_subject
         if not is_valid_subject(deliver) or has_wildcard(deliver) or is_too_long(deliver):
@@ -63,6 +67,7 @@ class BackupHandlers:
             request.account,
             stream,
             state,
+            client=parse_client(request.headers, account=request.account.name),
             deliver=deliver,
             chunk_bytes=chunk_bytes,
             window_bytes=window_bytes,
@@ -72,48 +77,81 @@ class BackupHandlers:
 
     async def restore(self, request: Request) -> JsonObject:
         """Start a restore and return the subject to which the client uploads the backup."""
-        if not request.body:
+        if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
         params = decode(request.body, bodies.Restore, strict=self._settings.options.strict)
-        config = params.config.to_config()
-        if config.name != request.args[0]:
-            raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
-        account = request.account
-        if config.name in account.streams:
-            raise ApiError(ErrorCode.RESTORE_NAME_IN_USE)
-        config = validation.normalize_config(
-            config, limits=self._settings.options.limits, standalone=self._settings.standalone
-        )
-        validation.check_subject_overlap(config, account.overlap_candidates(config))
-        self._capacity.check_stream(account, config)
+        account, name = request.account, request.args[0]
+        config = replace(params.config.to_config(), name=params.config.name or name)
+        validation.check_name(config, name)
+        self._validate(account, config)
 
         async def on_received(spool: IO[bytes]) -> bytes:
-            return await self._restore_stream(account, config, spool, state=params.state, now=request.now)
+            return await self._restore_stream(
+                account, config, spool, state=params.state, now=request.now, reply=request.reply
+            )
 
-        return {"deliver_subject": self._backups.receive(account, config.name, on_received)}
+        client = parse_client(request.headers, account=account.name)
+        return {"deliver_subject": self._backups.receive(account, config.name, on_received, client=client)}
+
+    def _validate(self, account: Account, config: StreamConfig) -> StreamConfig:
+        """Return the normalized configuration. Raise ApiError if the stream cannot be created at the moment."""
+        config = validation.normalize_config(config, limits=self._settings.options.limits, account=account)
+        self._capacity.check_stream(account, config, replacing=account.streams.get(config.name))
+        if config.name in account.streams:
+            raise ApiError(ErrorCode.RESTORE_NAME_IN_USE)
+        validation.check_replicas(config, standalone=self._settings.standalone)
+        validation.check_subject_overlap(config, account.overlap_candidates(config))
+        return config
 
     async def _restore_stream(
-        self, account: Account, config: StreamConfig, spool: IO[bytes], *, state: object, now: str
+        self, account: Account, config: StreamConfig, spool: IO[bytes], *, state: object, now: str, reply: bytes
     ) -> bytes:
         """Create a stream from an uploaded backup and return the response to the final chunk."""
         try:
-            stream = await self._assigner.create(account, config, created=now, restoring=self._backups.incarnation)
+            async with self._assigner.lock:
+                # Streams and limits may have changed during the upload.
+                config = self._validate(account, config)
+                stream = await self._assigner.create(
+                    account, config, created=now, restoring=self._backups.incarnation, reply=reply
+                )
             try:
-                await self._load_backup(stream, spool, state=state, now=now)
+                await self._load_backup(account, stream, spool, state=state, now=now)
                 await self._assigner.finish_restore(account, stream)
             except ApiError:
-                await self._assigner.delete(account, stream)
+                async with self._assigner.lock:
+                    if account.streams.get(stream.name) is stream:
+                        await self._assigner.delete(account, stream)
                 raise
-            response = await self._assigner.finish_create(account, stream, now=now, versions=False)
+            response = await self._assigner.finish_create(account, stream, now=now, versions=True)
         except ApiError as error:
             response = {"error": error.to_json()}
         return encode_json({"type": "io.nats.jetstream.api.v1.stream_create_response", **response})
 
-    async def _load_backup(self, stream: Stream, spool: IO[bytes], *, state: object, now: str) -> None:
+    async def _load_backup(
+        self, account: Account, stream: Stream, spool: IO[bytes], *, state: object, now: str
+    ) -> None:
         """Send the messages and consumers of a backup to the stream's leader."""
+        config, used, loaded_bytes = stream.config, await self._fetch_usage(account), 0
 
         async def store(entries: bytes) -> None:
+            nonlocal loaded_bytes
+            if (first := read_entry(entries)) is not None and first.name:
+                if first.seq < config.first_seq:
+                    raise ValueError(f"message sequence {first.seq} is below first_seq {config.first_seq}")
+                # Archive entries are about the size of stored messages. The exact size is checked at the end.
+                loaded_bytes += len(entries)
+                size = min(loaded_bytes, config.max_bytes) if config.max_bytes > 0 else loaded_bytes
+                self._capacity.check_restore(account, config, size, used)
             await self._rpc.call_leader(stream.group, messages.LoadMessages(), data=entries)
 
-        for command in build_restore_commands(await self._backups.load(store, spool, state), now=now):
+        consumers = await self._backups.load(store, spool, state)
+        used = await self._fetch_usage(account)
+        self._capacity.check_restore(account, config, used.get(stream.group, 0), used)
+        for command in build_restore_commands(consumers, config, now=now):
             await self._rpc.call_leader(stream.group, messages.RestoreConsumer(command))
+        await store(b"")  # An empty batch ends the restore, which starts schedules and delete markers.
+
+    async def _fetch_usage(self, account: Account) -> dict[int, int]:
+        """Return the stored bytes, by group, of the streams that share a limit with the account."""
+        usage = await self._rpc.call_leaders(self._capacity.competing_groups(account), messages.GetUsage())
+        return {group: item.bytes for group, item in usage.items()}

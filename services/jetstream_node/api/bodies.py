@@ -22,6 +22,12 @@ class StreamConfigRequest(StreamConfig, frozen=True):
         return StreamConfig(**{name: getattr(self, name) for name in StreamConfig.__struct_fields__})
 
 
+class GivenStorage(Struct, frozen=True):
+    """The storage type in a `STREAM.CREATE` request, before the default is applied."""
+
+    storage: str = ""
+
+
 class StreamNames(Struct, frozen=True):
     """`STREAM.NAMES`."""
 
@@ -124,6 +130,17 @@ class RemoveServer(Struct, frozen=True):
 
     peer: str = ""
     peer_id: str = ""
+
+
+class MoveStream(Struct, frozen=True):
+    """`ACCOUNT.STREAM.MOVE`. `cluster` and `domain` qualify `server`; `tags` apply to this move only."""
+
+    go_type = "JSApiMetaServerStreamMoveRequest"
+
+    server: str = ""
+    cluster: str = ""
+    domain: str = ""
+    tags: tuple[str, ...] = ()
 
 
 class MetaRescue(Struct, frozen=True):

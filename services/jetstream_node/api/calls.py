@@ -39,6 +39,8 @@ STREAM_LEADER_ENDPOINTS: Final = {
     "CONSUMER.UNPIN.*.*": "consumer_unpin_response",
     "CONSUMER.RESET.*.*": "consumer_reset_response",
     "CONSUMER.LEADER.STEPDOWN.*.*": "consumer_leader_stepdown_response",
+    "CONSUMER.PEER.REMOVE.*.*": "consumer_remove_peer_response",
+    "CONSUMER.PEER.EVACUATE.*.*": "consumer_evacuate_peer_response",
 }
 """Handled by the stream leader, or by the meta leader if the stream does not exist."""
 
@@ -48,14 +50,10 @@ SYSTEM_ENDPOINTS: Final = {
     "SERVER.REMOVE": "meta_server_remove_response",
     "SERVER.EVACUATE": "meta_server_evacuate_response",
     "ACCOUNT.PURGE.*": "account_purge_response",
+    "ACCOUNT.STREAM.MOVE.*.*": "stream_update_response",
+    "ACCOUNT.STREAM.CANCEL_MOVE.*.*": "stream_cancel_move_response",
 }
 """Restricted to the system account and handled by the meta leader."""
-
-UNSUPPORTED_ENDPOINTS: Final = {
-    "CONSUMER.PEER.REMOVE.*.*": "consumer_remove_peer_response",
-    "CONSUMER.PEER.EVACUATE.*.*": "consumer_evacuate_peer_response",
-}
-"""Not implemented: rejected as on a server without clustering."""
 
 CLUSTERED_ONLY: Final = frozenset(
     {
@@ -68,6 +66,10 @@ CLUSTERED_ONLY: Final = frozenset(
         "META.RESCUE",
         "SERVER.REMOVE",
         "SERVER.EVACUATE",
+        "CONSUMER.PEER.REMOVE.*.*",
+        "CONSUMER.PEER.EVACUATE.*.*",
+        "ACCOUNT.STREAM.MOVE.*.*",
+        "ACCOUNT.STREAM.CANCEL_MOVE.*.*",
     }
 )
 """Requests that require clustered mode."""

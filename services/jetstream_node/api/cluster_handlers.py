@@ -1,6 +1,8 @@
-"""API handlers for leader stepdown, peer replacement and server removal."""
+"""API handlers for leader stepdown, peer replacement, moves and server removal."""
 
 from __future__ import annotations
+
+from msgspec.structs import replace
 
 from services.jetstream_node.api import bodies
 from services.jetstream_node.api.assignments import StreamAssigner
@@ -90,6 +92,50 @@ class ClusterHandlers:
                 raise ApiError(ErrorCode.NO_RECONFIGURATION)
             await self._assigner.update(request.account, stream, origin.config, now=request.now, peers=origin.peers)
         return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+
+    async def move_account_stream(self, request: Request) -> JsonObject:
+        """Move any account's stream off a server, or off its first peer if the request names none."""
+        params = decode_optional(request.body, bodies.MoveStream, strict=self._settings.options.strict)
+        async with self._assigner.lock:
+            request = self._in_named_account(request)
+            stream = request.stream()
+            node_id = self._find_source(params) if params.server else stream.assignment.peers[0]
+            if node_id not in stream.assignment.peers:
+                raise ApiError(ErrorCode.PEER_NOT_MEMBER)
+            await self._assigner.move_off(request.account, stream, node_id, params.tags, now=request.now)
+        return await self._assigner.fetch_info(stream, now=request.now, versions=True)
+
+    def _find_source(self, params: bodies.MoveStream) -> int:
+        node_id = self._find_node_id(params.server)
+        is_in_cluster = params.cluster in ("", self._nodes.cluster_of(node_id))
+        if not node_id or not is_in_cluster or params.domain not in ("", self._settings.domain):
+            raise ApiError(ErrorCode.SERVER_NOT_MEMBER)
+        return node_id
+
+    async def cancel_account_move(self, request: Request) -> JsonObject:
+        """Cancel the move of any account's stream."""
+        return await self.cancel_move(self._in_named_account(request))
+
+    def _in_named_account(self, request: Request) -> Request:
+        """Convert a request whose subject names an account and a stream into that account's own request."""
+        account = next(
+            (account for account in self._registry.accounts.values() if account.name == request.args[0]), None
+        )
+        if account is None:
+            raise ApiError(ErrorCode.ACCOUNT_NOT_FOUND)
+        return replace(request, account=account, args=request.args[1:])
+
+    async def replace_consumer_peer(self, request: Request) -> JsonObject:
+        """Reject a valid request for lack of a replacement: every peer of a stream holds its consumers."""
+        if not request.body:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        params = decode(request.body, bodies.RemovePeer, strict=self._settings.options.strict)
+        if not params.peer:
+            raise ApiError(ErrorCode.BAD_REQUEST)
+        stream, _ = request.consumer()
+        if self._find_node_id(params.peer) not in stream.assignment.peers:
+            raise ApiError(ErrorCode.PEER_NOT_MEMBER)
+        raise ApiError(ErrorCode.PEER_REMAP_FAILED)
 
     async def remove_server(self, request: Request) -> JsonObject:
         """Remove a node from the meta group and reassign its streams where possible."""

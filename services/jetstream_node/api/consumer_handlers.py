@@ -7,6 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.jetstream_node.api import bodies
+from services.jetstream_node.api.dead_letter_check import DeadLetterCheck
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Request, build_consumer_info, paginate
 from services.jetstream_node.consumers import sourcing, validation
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
@@ -37,7 +38,7 @@ ACTIONS: Final = ("", "create", "update")
 class ConsumerHandlers:
     """Validates and executes consumer requests."""
 
-    __slots__ = ("_capacity", "_info_builder", "_lifecycle", "_settings", "_store")
+    __slots__ = ("_capacity", "_dead_letters", "_info_builder", "_lifecycle", "_settings", "_store")
 
     def __init__(
         self,
@@ -47,21 +48,22 @@ class ConsumerHandlers:
         info_builder: InfoBuilder,
         capacity: Capacity,
         settings: NodeSettings,
+        dead_letters: DeadLetterCheck,
     ) -> None:
         self._lifecycle = lifecycle
         self._store = store
         self._info_builder = info_builder
         self._capacity = capacity
+        self._dead_letters = dead_letters
         self._settings = settings
 
     async def create(self, request: Request) -> JsonObject:
         """Create or update a consumer. The subject may carry its name and filter subject."""
-        config, action = self._parse_create(request)
+        params = self._parse_create(request)
+        config = params.config
         rest = request.args[1:]
         if rest:
             name, subject = rest[0], ".".join(rest[1:])
-            if "/" in name or "\\" in name:
-                raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
             if config.durable_name and config.durable_name != name:
                 raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
             if subject and config.filter_subjects:
@@ -71,51 +73,60 @@ class ConsumerHandlers:
             config = replace(config, name=name)
         elif config.durable_name:
             raise ApiError(ErrorCode.EPHEMERAL_WITH_DURABLE_NAME)
-        return await self._create(request, config, action)
+        return await self._create(request, replace(params, config=config))
 
     async def create_durable(self, request: Request) -> JsonObject:
         """Handle the legacy `CONSUMER.DURABLE.CREATE` request."""
-        config, action = self._parse_create(request)
+        params = self._parse_create(request)
+        config = params.config
         if not config.durable_name:
             raise ApiError(ErrorCode.DURABLE_NAME_REQUIRED)
         if config.durable_name != request.args[1]:
             raise ApiError(ErrorCode.DURABLE_SUBJECT_MISMATCH)
         config = replace(config, name=config.durable_name)
-        return await self._create(request, config, action)
+        return await self._create(request, replace(params, config=config))
 
-    def _parse_create(self, request: Request) -> tuple[ConsumerConfig, str]:
+    def _parse_create(self, request: Request) -> bodies.CreateConsumer:
         params = decode(request.body or b"{}", bodies.CreateConsumer, strict=self._settings.options.strict)
         action = params.action
         if action not in ACTIONS:
             raise invalid_json(f"unknown consumer action: {quote(action)}")
         if params.stream_name != request.args[0]:
             raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
-        return params.config, action
+        name = request.args[1] if len(request.args) > 1 else params.config.name
+        if "/" in name or "\\" in name:
+            raise ApiError(ErrorCode.CONSUMER_NAME_HAS_SEPARATOR)
+        return params
 
-    async def _create(self, request: Request, config: ConsumerConfig, action: str) -> JsonObject:
+    async def _create(self, request: Request, params: bodies.CreateConsumer) -> JsonObject:
+        config, action = params.config, params.action
+        if config.num_replicas > 1 and (self._settings.standalone or config.direct):
+            raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
         account, stream = request.account, request.stream()
-        standalone = self._settings.standalone
         token = short_hash(f"{stream.name} {request.now_ns}")
         check_identity(stream, config, request.headers)
-        config = sourcing.adapt_config(config, stream=stream.config, token=token)
-        config = validation.normalize_config(
-            config, stream=stream.config, limits=self._effective_limits(account), standalone=standalone
-        )
+        config = sourcing.adapt_config(config, stream=stream, token=token)
+        await self._dead_letters.check(account, stream, config)
         name = config.name or token
         existing = stream.consumers.get(name)
+        config = validation.normalize_config(
+            config,
+            stream=stream.config,
+            limits=self._effective_limits(account, stream),
+            pedantic=params.pedantic,
+            existing=existing.config if existing else None,
+        )
         if existing is None:
             if action == "update":
                 raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
             self._capacity.check_consumer(account, stream, name)
+            _check_workqueue(stream, config, name=name, is_new=True)
         else:
             if action == "create" and existing.config != config:
                 raise ApiError(ErrorCode.CONSUMER_EXISTS)
             bound = existing.config.deliver_subject != config.deliver_subject and await self._is_bound(stream, existing)
+            _check_workqueue(stream, config, name=name, is_new=False)
             config = validation.validate_update(existing.config, config, bound=bound)
-        if stream.config.retention == "workqueue" and not config.direct:
-            validation.check_workqueue_overlap(
-                config, (other for other in stream.other_consumer_configs(name) if not other.direct)
-            )
         if existing is not None and existing.config == config and not sourcing.resumes_at_ack_floor(config):
             consumer, view = existing, await self._query(stream, name)
         else:
@@ -130,16 +141,17 @@ class ConsumerHandlers:
             self._lifecycle.advise(
                 account, advisories.leader_changed(account.name, stream.name, info["cluster"], consumer=name)
             )
-        if existing is None and info.get("paused"):
+        if info.get("paused") and (existing is None or self._settings.standalone):
             self._lifecycle.advise(
                 account, advisories.consumer_pause(stream.name, name, paused=True, pause_until=config.pause_until)
             )
         return info
 
-    def _effective_limits(self, account: Account) -> JetStreamLimits:
+    def _effective_limits(self, account: Account, stream: Stream) -> JetStreamLimits:
         """Return the stricter of the server's and the account's limits."""
         server_limits = self._settings.options.limits
-        candidates = (server_limits.max_ack_pending, account.limits.max_ack_pending if account.limits else 0)
+        account_limits = account.limits_for(stream.config.num_replicas)
+        candidates = (server_limits.max_ack_pending, account_limits.max_ack_pending if account_limits else 0)
         return replace(server_limits, max_ack_pending=min((limit for limit in candidates if limit > 0), default=0))
 
     async def _is_bound(self, stream: Stream, consumer: Consumer) -> bool:
@@ -220,6 +232,7 @@ class ConsumerHandlers:
         group = decode(request.body, bodies.Unpin, strict=False).group
         if not group:
             raise invalid_json("consumer group not specified")
+        validation.check_group_name(group)
         stream, consumer = request.consumer()
         if group not in consumer.config.priority_groups:
             raise ApiError(ErrorCode.PRIORITY_GROUP_UNKNOWN)
@@ -232,6 +245,16 @@ class ConsumerHandlers:
         stream, consumer = request.consumer()
         view = await self._store.execute(stream.group, commands.Reset(consumer.name, params.seq))
         return await self._build_info(stream, consumer, view, now=request.now, versions=True)
+
+
+def _check_workqueue(stream: Stream, config: ConsumerConfig, *, name: str, is_new: bool) -> None:
+    """Apply the rules of work queue retention. The consumers of mirrors and sources are exempt."""
+    if stream.config.retention != "workqueue" or config.direct or config.sourcing:
+        return
+    if is_new:
+        validation.check_workqueue_policies(config)
+    others = stream.other_consumer_configs(name)
+    validation.check_workqueue_overlap(config, (other for other in others if not (other.direct or other.sourcing)))
 
 
 def _list_visible_consumers(stream: Stream) -> list[str]:

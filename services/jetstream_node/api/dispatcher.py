@@ -14,7 +14,6 @@ from services.jetstream_node.api.calls import (
     META_LEADER_ENDPOINTS,
     STREAM_LEADER_ENDPOINTS,
     SYSTEM_ENDPOINTS,
-    UNSUPPORTED_ENDPOINTS,
 )
 from services.jetstream_node.api.cluster_handlers import ClusterHandlers
 from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
@@ -23,9 +22,10 @@ from services.jetstream_node.api.request import Request
 from services.jetstream_node.api.rescue_handler import RescueHandler
 from services.jetstream_node.api.stream_handlers import StreamHandlers
 from services.jetstream_node.schema.config import API_LEVEL
+from services.jetstream_node.schema.decoding import is_empty
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.sourcing.identity import build_identity_response_header
+from services.jetstream_node.sourcing.identity import build_identity_response_header, parse_identity
 from services.jetstream_node.streams.registry import Account
 from services.shared.wire.jetstream_errors import ErrorCode
 from services.shared.wire.json_text import encode_json
@@ -34,16 +34,18 @@ Handler: TypeAlias = Callable[[Request], Awaitable[JsonObject]]
 
 _TYPE: Final = "io.nats.jetstream.api.v1"
 _SYSTEM_RESPONSE: Final = "system_response"
-_LEVEL: Final = re.compile(rb"(?im)^nats-required-api-level: *([^\r\n]*?) *\r?$")
+_LEVEL: Final = re.compile(rb"(?m)^Nats-Required-Api-Level: *([^\r\n]*)")
+_INTEGER: Final = re.compile(rb"[+-]?[0-9]{1,18}")
 _PAGING: Final = {"total": 0, "offset": 0, "limit": 0}
 _ERROR_RESPONSE_FIELDS: Final[Mapping[str, JsonObject]] = {
     "stream_info_response": _PAGING,
     "stream_names_response": {**_PAGING, "streams": None},
-    "stream_list_response": {**_PAGING, "streams": None},
+    "stream_list_response": {**_PAGING, "streams": []},
     "consumer_names_response": {**_PAGING, "consumers": []},
     "consumer_list_response": {**_PAGING, "consumers": []},
     "stream_purge_response": {"purged": 0},
     "consumer_pause_response": {"paused": False, "pause_until": "0001-01-01T00:00:00Z"},
+    "consumer_reset_response": {"reset_seq": 0},
     "stream_restore_response": {"deliver_subject": ""},
 }
 """Fields that are present even in an error response."""
@@ -75,7 +77,7 @@ MUTATION_PREFIXES: Final = (
 
 
 class ApiEndpoint(Struct, frozen=True):
-    """An API endpoint. `handler` is None if it is unsupported, or needs a cluster and this node is standalone."""
+    """An API endpoint. `handler` is None if it needs a cluster and this node is standalone."""
 
     pattern: str
     response_type: str
@@ -90,6 +92,11 @@ class ApiEndpoint(Struct, frozen=True):
     def is_mutation(self) -> bool:
         """Whether the request modifies a stream or one of its consumers."""
         return self.pattern.startswith(MUTATION_PREFIXES)
+
+    @property
+    def is_info(self) -> bool:
+        """Whether the request counts against `info_queue_limit` instead of `request_queue_limit`."""
+        return self.response_type.endswith(("_info_response", "_names_response", "_list_response"))
 
     @property
     def is_idempotent(self) -> bool:
@@ -155,6 +162,10 @@ def map_handlers(
         "SERVER.REMOVE": cluster.remove_server,
         "SERVER.EVACUATE": cluster.evacuate_server,
         "ACCOUNT.PURGE.*": cluster.purge_account,
+        "ACCOUNT.STREAM.MOVE.*.*": cluster.move_account_stream,
+        "ACCOUNT.STREAM.CANCEL_MOVE.*.*": cluster.cancel_account_move,
+        "CONSUMER.PEER.REMOVE.*.*": cluster.replace_consumer_peer,
+        "CONSUMER.PEER.EVACUATE.*.*": cluster.replace_consumer_peer,
     }
 
 
@@ -171,7 +182,6 @@ class ApiDispatcher:
             **META_LEADER_ENDPOINTS,
             **STREAM_LEADER_ENDPOINTS,
             **SYSTEM_ENDPOINTS,
-            **UNSUPPORTED_ENDPOINTS,
         }
         self._endpoints = {
             literal_prefix(pattern): ApiEndpoint(pattern, response_type, enabled.get(pattern))
@@ -194,7 +204,7 @@ class ApiDispatcher:
         return None
 
     async def dispatch(
-        self, account: Account, tokens: list[str], *, headers: bytes, body: bytes, now_ns: int
+        self, account: Account, tokens: list[str], *, headers: bytes, body: bytes, now_ns: int, reply: bytes = b""
     ) -> Response | None:
         """Execute a request and return the response, or None if no response should be sent."""
         matched = self.find(tokens)
@@ -202,7 +212,8 @@ class ApiDispatcher:
             return None
         endpoint, args = matched
         if endpoint.pattern in SYSTEM_ENDPOINTS:
-            if not account.is_system or endpoint.handler is None:
+            is_own_stream = endpoint.pattern.startswith("ACCOUNT.STREAM.") and args[0] == account.name
+            if not (account.is_system or is_own_stream) or endpoint.handler is None:
                 return None
         elif account.is_system and endpoint.pattern != "INFO":
             return Response(
@@ -211,12 +222,13 @@ class ApiDispatcher:
                 )
             )
         try:
-            _check_level(headers)
+            if endpoint.pattern != "CONSUMER.INFO.*.*" or is_empty(body):  # its handler rejects a body first
+                _check_level(headers)
             if account.limits is None and endpoint.pattern not in SYSTEM_ENDPOINTS:
                 raise ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT)
             if endpoint.handler is None:
                 raise ApiError(ErrorCode.CLUSTER_REQUIRED)
-            request = Request(account=account, args=args, body=body, now_ns=now_ns, headers=headers)
+            request = Request(account=account, args=args, body=body, now_ns=now_ns, headers=headers, reply=reply)
             payload = await endpoint.handler(request)
         except ApiError as error:
             if endpoint.pattern in _SILENT and error.err_code in (
@@ -254,9 +266,7 @@ def list_api_filters() -> list[str]:
     They also cover unknown requests, which must time out instead of failing with "no responders".
     """
     families = dict.fromkeys(
-        ".".join(pattern.split(".")[:2])
-        for pattern in (*STREAM_LEADER_ENDPOINTS, *UNSUPPORTED_ENDPOINTS)
-        if pattern.startswith("CONSUMER.")
+        ".".join(pattern.split(".")[:2]) for pattern in STREAM_LEADER_ENDPOINTS if pattern.startswith("CONSUMER.")
     )
     return ["*", "STREAM.>", "META.>", "SERVER.>", "ACCOUNT.>", *(f"{family}.>" for family in families)]
 
@@ -268,12 +278,15 @@ def _encode_response(response_type: str, payload: JsonObject) -> bytes:
 def _build_headers(endpoint: ApiEndpoint, request: Request, payload: JsonObject) -> bytes:
     """Return the response headers: the stream identity for a mirror or source, otherwise none."""
     config = payload["config"] if endpoint.pattern in _WITH_IDENTITY else {}
-    stream = request.account.streams.get(request.args[0]) if config.get("direct") or config.get("sourcing") else None
+    is_wanted = config.get("direct") or config.get("sourcing")
+    if "reset_seq" in payload:
+        is_wanted = parse_identity(request.headers) is not None
+    stream = request.account.streams.get(request.args[0]) if is_wanted else None
     return build_identity_response_header(stream) if stream is not None else b""
 
 
 def _check_level(headers: bytes) -> None:
     """Reject a request whose `Nats-Required-Api-Level` is invalid or above this server's level."""
     required = _LEVEL.search(headers) if headers else None
-    if required is not None and not (required[1].isdigit() and int(required[1]) <= API_LEVEL):
+    if required is not None and required[1] and not (_INTEGER.fullmatch(required[1]) and int(required[1]) <= API_LEVEL):
         raise ApiError(ErrorCode.API_LEVEL_REQUIRED)

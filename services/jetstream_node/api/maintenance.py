@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final, Literal
 
 import msgspec
+import trio
 
 from services.jetstream_node.cluster.balance import balance_leaders
 from services.jetstream_node.cluster.leaders import LeaderTracker
@@ -21,6 +23,7 @@ from services.shared.wire.jetstream_errors import ErrorCode
 TRANSFERS_AT_ONCE: Final = 64
 TRANSFER_TIMEOUT_S: Final = 1.5
 TRANSFER_ATTEMPTS: Final = 3
+FINALIZE_RETRY_S: Final = 1.0
 ANY_FOLLOWER: Final = 0
 
 
@@ -52,6 +55,13 @@ class Maintenance:
             return await self._transfer({group: ANY_FOLLOWER for group in peers if len(peers[group]) > 1})
         online = {group: list(filter(self._nodes.is_online, nodes)) for group, nodes in peers.items()}
         return await self._transfer(balance_leaders(online))
+
+    async def finalize_when_possible(self) -> None:
+        """Finalize at this release's newest format once all nodes are online and can read it."""
+        while self._machine.store_format < self._nodes.local.store_format_max:
+            with suppress(ApiError):
+                await self._finalize()
+            await trio.sleep(FINALIZE_RETRY_S)
 
     async def _transfer(self, targets: Mapping[int, int]) -> str:
         def remaining() -> list[int]:

@@ -29,6 +29,7 @@ class Request(Struct, frozen=True, kw_only=True):
     body: bytes
     now_ns: int
     headers: bytes = b""
+    reply: bytes = b""
 
     @property
     def now(self) -> str:
@@ -84,4 +85,5 @@ _CONSUMER_FIELDS: Final = (
     "push_bound",
     "paused",
     "pause_remaining",
+    "dead_letters",
 )

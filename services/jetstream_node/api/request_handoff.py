@@ -12,6 +12,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from msgspec import Struct
 
+from services.jetstream_node.cluster.client_cluster import strip_gateway_prefix
 from services.jetstream_node.cluster.leaders import Transferee
 from services.shared.wire.json_text import encode_json
 
@@ -31,6 +32,10 @@ class RequestKey(Struct, frozen=True):
     subject: str
     reply: str
 
+    def canonical(self) -> RequestKey:
+        """Return the key without the prefix that the reply subject has behind a gateway."""
+        return RequestKey(self.account, self.subject, strip_gateway_prefix(self.reply))
+
 
 class RequestHandoff(Generic[Request]):
     """Matches the requests that this node deferred with notices from the previous leader."""
@@ -46,6 +51,7 @@ class RequestHandoff(Generic[Request]):
 
         If its notice has already arrived, return the notice's term instead.
         """
+        key = key.canonical()
         notified_ns, term = self._notices.pop(key, (0, 0))
         if term and now_ns < notified_ns + RETENTION_NS:
             return term
@@ -59,6 +65,7 @@ class RequestHandoff(Generic[Request]):
 
         Return the request if this node has already deferred it.
         """
+        key = key.canonical()
         deferred_ns, request = self._deferred.pop(key, (0, None))
         if request is not None and now_ns < deferred_ns + RETENTION_NS:
             return request

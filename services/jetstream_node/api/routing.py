@@ -99,6 +99,16 @@ class RequestRouter:
             return False
         return True
 
+    def may_respond(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+        """Return whether no other node is known to be responsible for the request. Does not wait."""
+        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
+        if stream is not None and any(
+            host == self.local_id or self._nodes.is_online(host) for host in stream.assignment.hosts
+        ):
+            is_host = self.local_id in stream.assignment.hosts
+            return is_host and self._leaders.leader_of(stream.group) in (0, self.local_id)
+        return self._leaders.leader_of(META) in (0, self.local_id)
+
     def transferee(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Transferee | None:
         """Return the node that just took over the request's group from this one. It may not know that yet."""
         return self._leaders.transferee(self._group(account, endpoint, args))

@@ -12,8 +12,9 @@ from msgspec.structs import replace
 
 from services.jetstream_node.api.dispatcher import ApiDispatcher, ApiEndpoint, Response, list_api_filters
 from services.jetstream_node.api.locks import StreamLock, StreamLocks
+from services.jetstream_node.api.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.request_handoff import RequestHandoff, RequestKey, decode_handoff, encode_handoff
-from services.jetstream_node.api.request_info import parse_requester_account
+from services.jetstream_node.api.request_info import parse_client, parse_requester_account
 from services.jetstream_node.api.routing import RequestRouter
 from services.jetstream_node.cluster.leaders import Transferee
 from services.jetstream_node.schema.errors import ApiError
@@ -28,8 +29,6 @@ from services.shared.engine.streams import StreamWorker
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
 
-REQUESTS_MAX: Final = 10_000
-"""Maximum number of requests in flight. Further requests are dropped."""
 ATTEMPTS_MAX: Final = 5
 """Maximum number of attempts for a request interrupted by a leadership transfer."""
 
@@ -64,6 +63,9 @@ class ApiServer:
         self._subscribed: set[int] = set()
         self._locks = StreamLocks()
         self._handoffs: RequestHandoff[_PendingRequest] = RequestHandoff()
+        self._request_queues: dict[int, RequestQueue[_PendingRequest]] = {}
+        self._info_queues: dict[int, RequestQueue[_PendingRequest]] = {}
+        self.overload: Final = OverloadReporter(publisher, log, server=settings.name)
         self._in_flight = 0
         self._idle = trio.Event()
 
@@ -83,7 +85,7 @@ class ApiServer:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
-            await trio.sleep_forever()
+            await self.overload.run()
 
     async def wait_idle(self, *, timeout_s: float) -> None:
         """Wait until every request has been handled or deferred to another node."""
@@ -110,10 +112,28 @@ class ApiServer:
         matched = self._dispatcher.find(request.tokens)
         if matched is None:
             return
-        if self._in_flight >= REQUESTS_MAX:
-            self._log.warn("JetStream: API queue is full, dropped a request")
-            return
-        self._in_flight += 1
+        endpoint, args = matched
+        account, event, options = request.account, request.event, self._settings.options
+        limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
+        if self._queue(account, endpoint).offer(request, size_bytes=len(event.data), limit=limit):
+            self._in_flight += 1
+        elif self._router.may_respond(account, endpoint, args):
+            self.overload.on_rejected(account.name)
+            response = self._dispatcher.reject(account, endpoint, ApiError(ErrorCode.TOO_MANY_REQUESTS))
+            if event.reply:
+                self._publisher.publish(event.account, event.reply, response.body)
+        else:
+            self._defer(request, transferee=self._router.transferee(account, endpoint, args))
+
+    def _queue(self, account: Account, endpoint: ApiEndpoint) -> RequestQueue[_PendingRequest]:
+        queues = self._info_queues if endpoint.is_info else self._request_queues
+        if account.number not in queues:
+            queues[account.number] = RequestQueue(self._nursery, self._spawn)
+        return queues[account.number]
+
+    def _spawn(self, request: _PendingRequest) -> None:
+        matched = self._dispatcher.find(request.tokens)
+        assert matched is not None, "only requests for known endpoints are queued"
         endpoint, args = matched
         if endpoint.is_mutation:
             lock = self._locks.enqueue((request.account.number, args[0]), endpoint.lock_scope(args))
@@ -143,6 +163,7 @@ class ApiServer:
                 ApiError(ErrorCode.STREAM_CREATE_FAILED, "internal error; see the server log"),
             )
         finally:
+            self._queue(request.account, endpoint).finish(size_bytes=len(event.data))
             self._in_flight -= 1
             if not self._in_flight:
                 self._idle.set()
@@ -153,7 +174,7 @@ class ApiServer:
         if response.counted and not request.account.is_system:
             advisory = audit(
                 server=self._settings.name,
-                account=request.account.name,
+                client=parse_client(event.headers, account=request.account.name),
                 subject=subject.decode(errors="replace"),
                 request=event.payload,
                 response=response.body,
@@ -170,7 +191,12 @@ class ApiServer:
             return self._dispatcher.reject(request.account, endpoint, error)
         headers, body = request.event.headers, request.event.payload
         response = await self._dispatcher.dispatch(
-            request.account, request.tokens, headers=headers, body=body, now_ns=time.time_ns()
+            request.account,
+            request.tokens,
+            headers=headers,
+            body=body,
+            now_ns=time.time_ns(),
+            reply=request.event.reply,
         )
         is_retryable = response is not None and response.err_code == ErrorCode.UNAVAILABLE and endpoint.is_idempotent
         if (

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import Final
 
-from msgspec.structs import asdict, replace
+import trio
 
 from services.jetstream_node.api import bodies
+from services.jetstream_node.api.account_usage import build_tiers, build_totals
 from services.jetstream_node.api.assignments import StreamAssigner
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Request, paginate
 from services.jetstream_node.replicas.stream_info import InfoBuilder
@@ -22,10 +24,9 @@ from services.jetstream_node.storage import commands, queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.registry import Account, Stream, render_limits
+from services.jetstream_node.streams.overlap import find_overlaps
+from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
-from services.shared.config.options.accounts import AccountJetStream
-from services.shared.subjects.tokens import overlap
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _MUTUALLY_EXCLUSIVE: Final = (
@@ -54,80 +55,76 @@ class StreamHandlers:
         self._info_builder = info_builder
         self._capacity = capacity
         self._settings = settings
+        self._account_locks: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)
+        """Taken before the assigner's lock, so that accounts take turns however many requests each has queued."""
 
     async def account_info(self, request: Request) -> JsonObject:
         """Return an account's JetStream usage and limits."""
         account = request.account
-        used, consumers = {"memory": 0, "file": 0}, 0
-        streams = {stream.group: stream for stream in account.streams.values()}
-        for group, usage in (await self._rpc.call_leaders(list(streams), messages.GetUsage())).items():
-            used[streams[group].config.storage] += usage.bytes * len(streams[group].assignment.peers)
-            consumers += usage.consumers
+        usage = await self._rpc.call_leaders([stream.group for stream in account.streams.values()], messages.GetUsage())
         return {
-            "memory": used["memory"],
-            "storage": used["file"],
-            "reserved_memory": account.reserved_bytes("memory"),
-            "reserved_storage": account.reserved_bytes("file"),
-            "streams": len(account.streams),
-            "consumers": consumers,
-            "limits": render_limits(account.limits or AccountJetStream()),
+            **build_totals(account, usage),
             **({"domain": self._settings.domain} if self._settings.domain else {}),
             "api": {"level": API_LEVEL, "total": account.requests, "errors": account.errors},
+            **build_tiers(account, usage),
         }
 
     # Streams.
 
     async def create(self, request: Request) -> JsonObject:
         """Create a stream. Repeating the request with an identical configuration succeeds."""
-        config = self._parse_config(request, is_create=True)
-        account = request.account
-        if config.sealed:
-            raise ApiError(ErrorCode.STREAM_CONFIG_INVALID, "stream configuration for create can not be sealed")
-        async with self._assigner.lock:
-            existing = account.streams.get(config.name)
+        params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
+        validation.check_name(params, request.args[0])
+        validation.check_creatable(params)
+        account, standalone = request.account, self._settings.standalone
+        async with self._account_locks[account.number], self._assigner.lock:
+            existing = account.streams.get(params.name)
+            # A standalone nats-server checks limits first, and storage limits only if the request names a type.
+            if standalone and decode(request.body, bodies.GivenStorage, strict=False).storage:
+                self._capacity.check_stream(account, params, replacing=existing)
+            elif standalone:
+                self._capacity.check_counts(account, params, replacing=existing)
+            config = self._normalize(account, params)
+            validation.check_replicas(config, standalone=standalone)
             if existing is not None and existing.config != config:
                 raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
             if existing is None:
-                validation.check_subject_overlap(config, account.overlap_candidates(config))
-                self._capacity.check_stream(account, config)
-                stream = await self._assigner.create(account, config, created=request.now)
+                self._check_new_stream(account, config)
+                stream = await self._assigner.create(account, config, created=request.now, reply=request.reply)
         if existing is not None:
             info = await self._assigner.fetch_info(existing, now=request.now, versions=True)
         else:
             info = await self._assigner.finish_create(account, stream, now=request.now, versions=True)
-        return info | {"did_create": True}
+        return info | ({"did_create": True} if standalone or existing is None else {})
 
-    def _parse_config(self, request: Request, *, is_create: bool) -> StreamConfig:
-        name = request.args[0]
-        if "/" in name or "\\" in name:
-            raise ApiError(ErrorCode.STREAM_NAME_HAS_SEPARATOR)
-        if is_create and not request.body:
-            raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
-        params = decode(request.body or b"{}", bodies.StreamConfigRequest, strict=self._settings.options.strict)
-        if params.name != name and (is_create or params.name):
-            raise ApiError(ErrorCode.STREAM_NAME_MISMATCH)
-        config = validation.normalize_config(
-            params.to_config(),
-            limits=self._settings.options.limits,
-            pedantic=params.pedantic,
-            standalone=self._settings.standalone,
+    def _check_new_stream(self, account: Account, config: StreamConfig) -> None:
+        if self._settings.standalone:
+            self._capacity.check_stream(account, config)
+        validation.check_subject_overlap(config, account.overlap_candidates(config))
+        if not self._settings.standalone:
+            self._capacity.check_stream(account, config)
+            validation.check_counters(config)  # delete markers may have enabled TTLs
+
+    def _normalize(self, account: Account, params: bodies.StreamConfigRequest) -> StreamConfig:
+        """Validate a request. The result depends on other streams, so the caller must hold the assigner's lock."""
+        return validation.normalize_config(
+            params.to_config(), limits=self._settings.options.limits, pedantic=params.pedantic, account=account
         )
-        mirror = config.mirror
-        if mirror and not mirror.is_external and (origin := request.account.streams.get(mirror.name)):
-            config = replace(config, mirror_direct=origin.config.allow_direct)
-        return config
 
     async def update(self, request: Request) -> JsonObject:
         """Replace a stream's configuration."""
-        config = self._parse_config(request, is_create=False)
-        async with self._assigner.lock:
-            account, stream = request.account, request.stream()
+        params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
+        account = request.account
+        async with self._account_locks[account.number], self._assigner.lock:
+            config = self._normalize(account, params)
+            validation.check_name(config, request.args[0])
+            stream = request.stream()
+            validation.check_counters(config)  # delete markers may have enabled TTLs
+            validation.check_replicas(config, standalone=self._settings.standalone)
             config = validation.validate_update(stream.config, config)
-            validation.check_subject_overlap(
-                config, (other.config for other in account.streams.values() if other is not stream)
-            )
             self._capacity.check_stream(account, config, replacing=stream)
-            if config.consumer_limits != StreamConsumerLimits():
+            validation.check_subject_overlap(config, account.overlap_candidates(config))
+            if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
                 results = await self._rpc.call_leader(stream.group, messages.GetConsumers())
                 _check_consumer_limits(from_json(results.configs, dict[str, ConsumerConfig]), config)
             peers = self._assigner.plan_move(stream, config)
@@ -138,7 +135,7 @@ class StreamHandlers:
         """Delete a stream."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
-        async with self._assigner.lock:
+        async with self._account_locks[request.account.number], self._assigner.lock:
             await self._assigner.delete(request.account, request.stream())
         return {"success": True}
 
@@ -147,7 +144,8 @@ class StreamHandlers:
         params = decode_optional(request.body, bodies.StreamNames, strict=self._settings.options.strict)
         results = [stream.name for stream in _filter_streams(request.account, params.subject)]
         paging, names = paginate(results, params.offset, limit=NAMES_PAGE)
-        return paging | {"streams": names or None}
+        is_null = not (names if self._settings.standalone else results)
+        return paging | {"streams": None if is_null else names}
 
     async def list(self, request: Request) -> JsonObject:
         """Return a page of stream info, optionally filtered by subject.
@@ -166,6 +164,7 @@ class StreamHandlers:
 
     async def info(self, request: Request) -> JsonObject:
         """Return stream info, with subject counts and deleted sequences if requested."""
+        self._check_assigned(request)
         params = decode_optional(request.body, queries.Info, strict=self._settings.options.strict)
         stream = request.stream()
         view = await self._store.query(stream.group, params)
@@ -180,14 +179,20 @@ class StreamHandlers:
             | {"ts": ts}
         )
 
+    def _check_assigned(self, request: Request) -> None:
+        """In a cluster, an unknown stream is reported before an invalid request body."""
+        if not self._settings.standalone:
+            request.stream()
+
     # Messages.
 
     async def purge(self, request: Request) -> JsonObject:
         """Purge messages, optionally limited by sequence, subject filter or a number of messages to keep."""
+        self._check_assigned(request)
         params = decode_optional(request.body, commands.Purge, strict=self._settings.options.strict)
-        stream = request.stream()
         if params.seq and params.keep:
             raise ApiError(ErrorCode.BAD_REQUEST)
+        stream = request.stream()
         if stream.config.sealed:
             raise ApiError(ErrorCode.STREAM_SEALED)
         if stream.config.deny_purge:
@@ -197,22 +202,19 @@ class StreamHandlers:
 
     async def get_message(self, request: Request) -> JsonObject:
         """Look up one message by sequence, subject or time."""
-        stream = request.stream()
-        params = (
-            decode(request.body, queries.Message, strict=self._settings.options.strict)
-            if request.body
-            else queries.Message()
-        )
-        selectors = {name for name, value in asdict(params).items() if value and name != "no_hdr"}
-        batch_options = selectors & {"batch", "max_bytes", "multi_last", "up_to_seq", "up_to_time"}
-        if not selectors or batch_options or any(pair <= selectors for pair in _MUTUALLY_EXCLUSIVE):
+        self._check_assigned(request)
+        params = decode(request.body, queries.Message, strict=self._settings.options.strict)
+        selectors = {name for name in ("seq", "last_by_subj", "next_by_subj", "start_time") if getattr(params, name)}
+        is_batch = params.batch > 0 or params.max_bytes > 0
+        if not selectors or is_batch or any(pair <= selectors for pair in _MUTUALLY_EXCLUSIVE):
             raise ApiError(ErrorCode.BAD_REQUEST)
-        view = await self._store.query(stream.group, params)
+        view = await self._store.query(request.stream().group, params)
         return {"message": view["message"]}
 
     async def delete_message(self, request: Request) -> JsonObject:
         """Delete one message."""
-        if not request.body:
+        self._check_assigned(request)
+        if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
         params = decode(request.body, commands.DeleteMessage, strict=self._settings.options.strict)
         stream = request.stream()
@@ -233,11 +235,10 @@ def _filter_streams(account: Account, subject: str) -> list[Stream]:
     streams = [account.streams[name] for name in sorted(account.streams)]
     if not subject:
         return streams
-    return [
-        stream
-        for stream in streams
-        if any(overlap(subject, stream_subject) for stream_subject in stream.config.subjects)
-    ]
+    owners = [stream.name for stream in streams for _ in stream.config.subjects]
+    subjects = [stream_subject for stream in streams for stream_subject in stream.config.subjects]
+    names = {owners[index] for group in find_overlaps([subject], subjects) for index in group.right}
+    return [stream for stream in streams if stream.name in names]
 
 
 def _check_consumer_limits(consumers: dict[str, ConsumerConfig], config: StreamConfig) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.transport.router_link import RouterLink
+from services.shared.accounts.registry import system_account
 from services.shared.config.options.node import Options
 from services.shared.role_link.info import RouterInfo
 from services.shared.telemetry.log import Logger
@@ -30,8 +31,10 @@ class ApiSubscriptions:
         self._domain = options.jetstream.domain if options.jetstream else ""
         self._log = log
         self._accepts_requests = False
-        dials_hubs = options.leafnodes is not None and bool(options.leafnodes.remotes)
-        self._extends_hub = dials_hubs and options.js_domain.extension_hint == "will_extend"
+        remotes = options.leafnodes.remotes if options.leafnodes is not None else ()
+        # A hub shares its domain only over a connection in the system account.
+        can_extend = any(remote.account == system_account(options) for remote in remotes)
+        self._extends_hub = can_extend and options.js_domain.extension_hint == "will_extend"
         self._defers_to_hub: bool | None = None
 
     def enable(self) -> None:

@@ -9,12 +9,14 @@ from typing import Annotated, Final, TypeAlias
 import msgspec
 from msgspec.structs import replace
 
+from services.jetstream_node.backup.adaptation import adapt_consumers
 from services.jetstream_node.backup.archive import CONSUMERS, MAGIC, STATE, encode_entry, read_varints
 from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import invalid_json
 from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage import commands
 from services.jetstream_node.storage.queries import ConsumerBackup
 
@@ -33,6 +35,7 @@ class Pending(msgspec.Struct, frozen=True, rename="pascal"):
     """An unacknowledged message, with the consumer sequence of its first delivery."""
 
     sequence: Sequence = 0
+    timestamp: int = 0
 
 
 class ConsumerState(msgspec.Struct, frozen=True):
@@ -98,7 +101,9 @@ def build_set_state_command(name: str, state: ConsumerState) -> commands.SetStat
     return commands.SetState(name, msgspec.to_builtins(state.resolve(), str_keys=True))
 
 
-def build_restore_commands(consumers: Mapping[str, SavedConsumer], *, now: str) -> Iterator[commands.RestoreCommand]:
+def build_restore_commands(
+    consumers: Mapping[str, SavedConsumer], stream: StreamConfig, *, now: str
+) -> Iterator[commands.RestoreCommand]:
     """Yield the commands that restore consumers.
 
     All consumers are first created at the start of the stream, so that an interest stream retains every message.
@@ -107,9 +112,9 @@ def build_restore_commands(consumers: Mapping[str, SavedConsumer], *, now: str) 
         configs = {name: from_json(saved.config, ConsumerConfig) for name, saved in consumers.items()}
     except ValueError as error:
         raise invalid_json(str(error)) from None
-    configs = {name: config for name, config in configs.items() if not config.direct}
+    configs = adapt_consumers({name: config for name, config in configs.items() if not config.direct}, stream)
     for name, config in configs.items():
-        from_start = replace(config, deliver_policy="all", opt_start_seq=0, opt_start_time="", inactive_threshold=0)
+        from_start = replace(config, deliver_policy="all", opt_start_time="", inactive_threshold=0)
         yield commands.CreateConsumer(name, from_start, now)
     for name, config in configs.items():
         yield build_set_state_command(name, consumers[name].state)

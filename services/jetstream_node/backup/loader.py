@@ -11,7 +11,7 @@ from services.jetstream_node.storage import commands
 from services.jetstream_node.storage.commands import LoadResult, SourcePosition
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Stream
-from services.jetstream_node.streams.subjects import short_hash
+from services.jetstream_node.streams.sources import format_label
 from services.shared.engine.archives import SequenceRange, Summary, summarize
 from services.shared.wire.jetstream_errors import ErrorCode
 
@@ -62,8 +62,6 @@ def find_source_positions(config: StreamConfig, summary: Summary) -> Iterator[So
 
 
 def _header_keys(source: StreamSource) -> list[str]:
-    """nats-server appends a hash of an external source's API prefix to its name; natsfleet does not."""
+    """Earlier releases wrote the origin's name instead of its label."""
     filters = "\f".join(transform.src or ">" for transform in source.subject_transforms)
-    api = source.external.api
-    names = [source.name, *([f"{source.name}:{short_hash(api)}"] if api else [])]
-    return [f"{name} {filters or source.filter_subject or '>'}" for name in names]
+    return [f"{name} {filters or source.filter_subject or '>'}" for name in (source.name, format_label(source))]

@@ -18,7 +18,7 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.advisories import backup_event
+from services.jetstream_node.streams.advisories import ClientInfo, backup_event
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.subjects import Subscription
 from services.jetstream_node.transport.interest import InterestWatches
@@ -85,13 +85,14 @@ class BackupTransfers:
         stream: Stream,
         state: JsonObject,
         *,
+        client: ClientInfo,
         deliver: str,
         chunk_bytes: int,
         window_bytes: int,
         consumers: bool,
     ) -> None:
         """Start sending a backup of the stream's current contents."""
-        self._publisher.advise(account.number, backup_event("SNAPSHOT_CREATE", account.name, stream.name, state=state))
+        self._publisher.advise(account.number, backup_event("SNAPSHOT_CREATE", client, stream.name, state=state))
 
         async def run_transfer() -> None:
             started_at = rfc3339(time.time_ns())
@@ -100,9 +101,7 @@ class BackupTransfers:
                 account.number, stream, state, deliver.encode(), chunk_bytes, window_bytes, consumers
             )
             details = {"start": started_at, "end": rfc3339(time.time_ns()), **({"error": failure} if failure else {})}
-            self._publisher.advise(
-                account.number, backup_event("SNAPSHOT_COMPLETE", account.name, stream.name, **details)
-            )
+            self._publisher.advise(account.number, backup_event("SNAPSHOT_COMPLETE", client, stream.name, **details))
 
         self._nursery.start_soon(run_transfer)
 
@@ -174,7 +173,9 @@ class BackupTransfers:
 
     # Restore.
 
-    def receive(self, account: Account, name: str, on_received: Callable[[IO[bytes]], Awaitable[bytes]]) -> str:
+    def receive(
+        self, account: Account, name: str, on_received: Callable[[IO[bytes]], Awaitable[bytes]], *, client: ClientInfo
+    ) -> str:
         """Start receiving a backup and return the upload subject.
 
         `on_received` restores it and returns the final response.
@@ -186,13 +187,13 @@ class BackupTransfers:
         self._active[token] = sender
         # Subscribe before the client learns the subject.
         self._store.subscribe(subscriptions)
-        self._publisher.advise(account.number, backup_event("RESTORE_CREATE", account.name, name))
+        self._publisher.advise(account.number, backup_event("RESTORE_CREATE", client, name))
 
         async def run_transfer() -> None:
             started_at = rfc3339(time.time_ns())
             size = await self._receive(subscriptions, token, chunks, on_received)
             details = {"start": started_at, "end": rfc3339(time.time_ns()), "bytes": size}
-            self._publisher.advise(account.number, backup_event("RESTORE_COMPLETE", account.name, name, **details))
+            self._publisher.advise(account.number, backup_event("RESTORE_COMPLETE", client, name, **details))
 
         self._nursery.start_soon(run_transfer)
         return subject

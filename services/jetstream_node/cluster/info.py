@@ -21,11 +21,16 @@ _STORAGE_CODES: Final = {"file": "F", "memory": "M"}
 
 
 class ClusterContext(Struct, frozen=True, kw_only=True):
-    """Values shared by all `cluster` objects. `name_of` maps a node ID to its server name."""
+    """Values shared by all `cluster` objects. `name_of` and `cluster_of` take a node ID."""
 
     cluster: str
     system_account: str
     name_of: Callable[[int], str]
+    cluster_of: Callable[[int], str] = lambda node_id: ""
+
+    def locate(self, peers: Sequence[int]) -> str:
+        """Return the cluster of the first of these nodes that is known, or else this node's."""
+        return next(filter(None, map(self.cluster_of, peers)), self.cluster)
 
 
 def build_cluster_info(context: ClusterContext, status: RaftStatus, *, group_name: str, since_ns: int) -> JsonObject:
@@ -33,7 +38,7 @@ def build_cluster_info(context: ClusterContext, status: RaftStatus, *, group_nam
 
     `status` is the leader's Raft status, `since_ns` the time of its election.
     """
-    info: JsonObject = {"name": context.cluster, "raft_group": group_name}
+    info: JsonObject = {"name": context.locate([status.leader]), "raft_group": group_name}
     if status.leader:
         info["leader"] = context.name_of(status.leader)
         info["leader_since"] = rfc3339(since_ns)
@@ -43,14 +48,17 @@ def build_cluster_info(context: ClusterContext, status: RaftStatus, *, group_nam
 
 def build_single_replica_info(context: ClusterContext, leader: int) -> JsonObject:
     """Describe a stream or consumer that has one replica."""
-    return {"name": context.cluster, "leader": context.name_of(leader)}
+    return {"name": context.locate([leader]), "leader": context.name_of(leader)}
 
 
 def build_offline_info(context: ClusterContext, peers: Sequence[int]) -> JsonObject:
     """Describe a stream whose peers are all offline."""
     names = sorted(context.name_of(node_id) for node_id in peers)
     offline = {"current": False, "offline": True, "active": 0}
-    return {"name": context.cluster, "replicas": [{"name": name, **offline, "peer": peer_id(name)} for name in names]}
+    return {
+        "name": context.locate(peers),
+        "replicas": [{"name": name, **offline, "peer": peer_id(name)} for name in names],
+    }
 
 
 def build_move_info(context: ClusterContext, assignment: StreamAssignment) -> JsonObject:
@@ -63,7 +71,7 @@ def build_move_info(context: ClusterContext, assignment: StreamAssignment) -> Js
     return {
         "desired": {
             "created": assignment.origin.started or ZERO_TIME,
-            "name": context.cluster,
+            "name": context.locate(assignment.peers),
             "replicas": [{"name": name, "peer": peer_id(name)} for name in names],
             "origin": {"replicas": before.num_replicas, **placement},
             "status": {"description": "changing the members of the group", "type": "membership"},

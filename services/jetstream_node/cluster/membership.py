@@ -47,6 +47,8 @@ class Membership:
         self._warned: set[str] = set()
         self._online_since_ns: dict[int, int] = {}
         self._conflict = ""
+        self.waiting_for = ""
+        """Set while this node may still join another cluster's meta group. A first stream would prevent that."""
 
     @property
     def local(self) -> Announcement:
@@ -73,7 +75,13 @@ class Membership:
 
     def broadcast(self) -> None:
         """Send this node's announcement."""
-        self._publisher.broadcast(HELLO, self.local.encode())
+        self._send(self.local)
+
+    def _send(self, announcement: Announcement) -> None:
+        data = announcement.encode()
+        self._publisher.broadcast(HELLO, data)
+        if announcement.has_gateway:
+            self._publisher.broadcast(self._publisher.subjects.domain_hello, data)
 
     async def wait_changed(self, *, timeout_s: float) -> None:
         """Wait until a peer's announcement changes or `announce` is called."""
@@ -100,18 +108,23 @@ class Membership:
                 f"{self.local.domain!r}; ignoring its traffic",
             )
             return
-        if announcement.node_id == self._leaders.local_id and announcement.incarnation != self.local.incarnation:
+        if (previous := self._roster.observe(announcement, time.monotonic_ns())) != announcement:
+            self._changed.set()
+            if previous is None:
+                self._last_discovery_at = trio.current_time()
+        is_twin = (announcement.node_id, announcement.home) == (self._leaders.local_id, self.local.home)
+        if is_twin and announcement.incarnation != self.local.incarnation:
             self.warn_once(
-                announcement, "has the same node ID as this node; check whether its store directory was copied"
+                announcement,
+                "has the same node ID as this node; check for a duplicate server name or a copied store directory",
             )
         before = self._roster.peers().get(announcement.node_id)
         was_online = self.is_online(announcement.node_id)
         if self._roster.update(announcement, time.monotonic_ns()):
             self._changed.set()
             if before is None:
-                self._last_discovery_at = trio.current_time()
                 self._watch(announcement.node_id)
-        if self.is_online(announcement.node_id):
+        if announcement.home == self.local.home and self.is_online(announcement.node_id):
             if not was_online:
                 self._online_since_ns[announcement.node_id] = time.monotonic_ns()
             self._leaders.mark_online(
@@ -139,7 +152,7 @@ class Membership:
 
     def announce_shutdown(self) -> None:
         """Announce the shutdown, so that peers need not wait for a timeout."""
-        self._publisher.broadcast(HELLO, replace(self.local, is_leaving=True).encode())
+        self._send(replace(self.local, is_leaving=True))
 
     def is_online(self, node_id: int) -> bool:
         """Return whether a node is currently reachable."""
@@ -155,6 +168,19 @@ class Membership:
         """Return the announcements of all online nodes, starting with this one."""
         return self._roster.online_nodes(time.monotonic_ns())
 
+    def domain_nodes(self) -> list[Announcement]:
+        """Return the announcements of the other online nodes in the domain, including those of other meta groups."""
+        return self._roster.domain_nodes(time.monotonic_ns())
+
+    def cluster_of(self, node_id: int) -> str:
+        """Return the name of a node's cluster, or an empty string if it is unknown."""
+        if node_id == self.local.node_id:
+            return self.local.cluster
+        if (node := self._machine.nodes.get(node_id)) is not None:
+            return node.cluster or self.local.home
+        announcement = self._roster.peers().get(node_id)
+        return announcement.cluster if announcement is not None else ""
+
     def name_of(self, node_id: int) -> str:
         """Return a node's server name."""
         node = self._machine.nodes.get(node_id)
@@ -164,7 +190,11 @@ class Membership:
 
     def check_conflict(self) -> bool:
         """Update `conflict` from the online nodes and return whether it changed."""
-        conflict = meta_identity.describe_conflict(self.online_nodes())
+        # Two meta groups in one cluster would both answer its clients, whatever their homes.
+        rivals = [
+            node for node in self.domain_nodes() if node.cluster == self.local.cluster and node.home != self.local.home
+        ]
+        conflict = meta_identity.describe_conflict([*self.online_nodes(), *rivals])
         if conflict == self._conflict:
             return False
         self._conflict = conflict

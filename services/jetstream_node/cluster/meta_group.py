@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.membership import Membership
-from services.jetstream_node.meta import entries, meta_identity
+from services.jetstream_node.cluster.supercluster import MIN_FULL_CLUSTER, Supercluster
+from services.jetstream_node.meta import entries, home, meta_identity
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.meta.bootstrap import Bootstrap, BootstrapVote, Join, PeerStatus, decide
 from services.jetstream_node.schema.errors import ApiError
@@ -22,7 +23,8 @@ from services.shared.engine.streams import META, StreamWorker
 from services.shared.telemetry.log import Logger
 
 ANNOUNCE_INTERVAL_S: Final = 1.0
-MIN_FULL_CLUSTER: Final = 3
+GUEST_FORMAT: Final = 2
+"""The first stored format that records the cluster of a node."""
 BOOTSTRAP_DELAY_S: Final = 2.0
 """Bootstrap waits until no new node has appeared for this long, since a late node may already have a meta group.
 
@@ -75,6 +77,7 @@ class MetaGroup:
         self._proposed_index = 0
         self._may_bootstrap = True
         self._has_diverged = False
+        self.supercluster: Final = Supercluster(nodes, meta.machine, log)
 
     async def run(self, listener: MetaGroupListener, standalone: bool) -> None:
         """Announce, bootstrap and admit peers until cancelled. A `standalone` node forms a group by itself."""
@@ -82,7 +85,7 @@ class MetaGroup:
             self._worker.create_meta()
         if standalone:
             self._worker.operate(Rescue(META, 1, RESCUE_NS))
-        since, warned = trio.current_time(), False
+        since, warned = trio.current_time(), ""
         while True:
             if not standalone:
                 self._update_identity()
@@ -90,19 +93,19 @@ class MetaGroup:
             if not standalone:
                 await self._resolve_conflict(listener)
                 self._nodes.broadcast()
+                await self._choose_home(listener)
                 self._bootstrap(listener.expected_nodes(), quiet_since=max(since, self._nodes.last_discovery_at))
             if self._leaders.is_leader(META):
                 await self._admit(listener, standalone=standalone)
-            if (
-                self._may_bootstrap
-                and not self._is_member
-                and not warned
-                and trio.current_time() > since + WARN_AFTER_S
-            ):
-                warned = True
-                self._log.warn(
-                    f"Waiting for a quorum of {listener.expected_nodes()} JetStream nodes to form the meta group"
+            is_waiting = self._nodes.waiting_for or (self._may_bootstrap and not self._is_member)
+            if is_waiting and trio.current_time() > since + WARN_AFTER_S:
+                reason = (
+                    self._nodes.waiting_for
+                    or f"a quorum of {listener.expected_nodes()} JetStream nodes to form the meta group"
                 )
+                if reason != warned:
+                    warned = reason
+                    self._log.warn(f"Waiting for {reason}")
             await self._nodes.wait_changed(timeout_s=ANNOUNCE_INTERVAL_S)
 
     def forbid_bootstrap(self) -> None:
@@ -135,6 +138,14 @@ class MetaGroup:
             leader=self._leaders.leader_of(META),
             meta_id=self._file.meta_id,
             has_data=self._file.has_data,
+            store_format=self._meta.machine.store_format if self._meta.machine.has_held_streams else 0,
+            members={
+                node_id: self._nodes.cluster_of(node_id)
+                for node_id in self._meta.machine.nodes
+                if self._nodes.local.has_gateway
+            },
+            lacks_gateways=self._nodes.local.has_gateway
+            and not all(node.has_gateway for node in self._nodes.online_nodes()),
         )
         self._nodes.update_local(local)
 
@@ -167,6 +178,52 @@ class MetaGroup:
         elif self._nodes.check_conflict():
             listener.on_conflict(bool(self._nodes.conflict))
 
+    async def _choose_home(self, listener: MetaGroupListener) -> None:
+        match self.supercluster.decide() if self._may_bootstrap else None:
+            case home.Adopt(cluster):
+                self._nodes.waiting_for = f"the meta group of cluster {cluster!r}"
+                await self._change_home(listener, cluster)
+            case home.Wait(reason):
+                self._nodes.waiting_for = reason
+            case None:
+                self._nodes.waiting_for = ""
+
+    async def _change_home(self, listener: MetaGroupListener, cluster: str) -> None:
+        """Restart on the subjects of another cluster's meta group."""
+        if self._leaders.is_leader(META):
+            try:
+                # `waiting_for` stops new streams, but one may have been proposed already.
+                await self._meta.commit(entries.Barrier())
+            except ApiError:
+                return  # no longer the leader
+            if self._meta.machine.has_held_streams:
+                return
+        file, reason = self._file, f"to join the meta group of cluster {cluster!r}"
+        self._log.info(f"Restarting JetStream {reason}")
+        file.guest_of = "" if cluster == self._nodes.local.cluster else cluster
+        # Tell the followers now, before they elect a leader that could create a stream.
+        self._nodes.update_local(
+            replace(
+                self._nodes.local,
+                guest_of=file.guest_of,
+                meta_id=meta_identity.UNKNOWN,
+                is_member=False,
+                leader=0,
+                voted_for=0,
+                members={},
+            )
+        )
+        self._nodes.broadcast()
+        # A node that has only lost its `node.json` already holds a replica of that group.
+        if self._is_member and not file.has_data:
+            self._meta.abandon(reason)
+            self._worker.operate(LeaveMeta())
+        self._worker.stop()
+        file.meta_id = meta_identity.UNKNOWN
+        file.save(BootstrapVote(group_exists=True))
+        listener.restart()
+        await trio.sleep_forever()
+
     async def _rejoin(self, listener: MetaGroupListener, reason: str) -> None:
         """Drop the meta replica and exit. The restarted process joins as a new node and keeps its stream files."""
         report = self._log.error if self._file.has_data else self._log.warn
@@ -186,12 +243,15 @@ class MetaGroup:
                 # Ensure that this node never bootstraps a second group, even if it loses its WAL.
                 self._file.save(replace(self._file.vote, group_exists=True))
             return
-        if not self._may_bootstrap:
+        if not self._may_bootstrap or self.supercluster.find_twin(self._nodes.local.home):
             return
+        if self.supercluster.is_only_local_node:
+            configured = 1
         peers = {
             node_id: PeerStatus(announcement.voted_for, announcement.is_member)
             for node_id, announcement in self._nodes.peers().items()
             if meta_identity.are_compatible(announcement.meta_id, self._file.meta_id)
+            and (announcement.is_member or not announcement.is_guest)
         }
         decision = decide(
             self._file.vote, peers, local_id=self._leaders.local_id, expected=max(configured, len(peers) + 1)
@@ -209,7 +269,7 @@ class MetaGroup:
                 self._nodes.announce()
             case Join(nodes=nodes):
                 self._worker.join_meta(nodes)
-            case Bootstrap():
+            case Bootstrap() if not self._nodes.waiting_for:
                 self._log.info("Bootstrapping the JetStream meta group")
                 self._worker.create_meta()
                 self._is_member = True
@@ -223,6 +283,8 @@ class MetaGroup:
                 if machine.removed.get(announcement.node_id) != announcement.incarnation and self._needs_update(
                     announcement
                 ):
+                    if announcement.is_guest and not await self._accept_guests(announcement):
+                        continue
                     await self._meta.commit(entries.PutNode(_build_record(announcement)))
             for node_id in machine.nodes.keys() - {self._leaders.local_id} if standalone else ():
                 await self._meta.commit(entries.RemoveNode(node_id))
@@ -236,10 +298,29 @@ class MetaGroup:
             self._proposed_index = machine.membership_index
             self._worker.change_members(META, machine.membership_index, sorted(machine.nodes))
 
+    async def _accept_guests(self, guest: Announcement) -> bool:
+        """Return whether the stored format allows nodes of other clusters. A group without data upgrades it."""
+        machine = self._meta.machine
+        if machine.store_format < GUEST_FORMAT:
+            await self._meta.commit(entries.Barrier())  # a new leader may not have applied all entries
+            newest = min(node.store_format_max for node in self._nodes.online_nodes())
+            if not machine.has_held_streams and newest >= GUEST_FORMAT:
+                await self._meta.commit(entries.Barrier(store_format=newest))
+        if machine.store_format < GUEST_FORMAT:
+            self._nodes.warn_once(guest, "is in another cluster and cannot join until the upgrade is finalized")
+        return machine.store_format >= GUEST_FORMAT
+
     def _needs_update(self, announcement: Announcement) -> bool:
         machine = self._meta.machine
         known = machine.nodes.get(announcement.node_id)
         if not meta_identity.are_compatible(announcement.meta_id, self._file.meta_id):
+            return False
+        if (
+            known is not None
+            and not announcement.is_member
+            and announcement.cluster != (cluster := self._nodes.cluster_of(known.node_id))
+        ):
+            self._nodes.warn_once(announcement, f"has the name of a server in cluster {cluster!r}; not adding it")
             return False
         may_be_foreign = announcement.is_member and announcement.meta_id <= meta_identity.LEGACY
         if known is None and may_be_foreign and announcement.node_id not in (self._leaders.local_id, *machine.removed):
@@ -249,4 +330,5 @@ class MetaGroup:
 
 
 def _build_record(announcement: Announcement) -> entries.NodeRecord:
-    return entries.NodeRecord(**{name: getattr(announcement, name) for name in entries.NodeRecord.__struct_fields__})
+    record = entries.NodeRecord(**{name: getattr(announcement, name) for name in entries.NodeRecord.__struct_fields__})
+    return record if announcement.is_guest else replace(record, cluster="")

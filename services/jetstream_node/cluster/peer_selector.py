@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec.structs import replace
+
+from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.placement import Candidate, select_peers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
@@ -23,45 +26,100 @@ class PeerSelector:
         self._standalone = standalone
         self._unique_tag = unique_tag
 
-    def place(self, config: StreamConfig, *, current_peers: Sequence[int] = (), exclude: int = 0) -> tuple[int, ...]:
-        """Select peers for a stream, preferring `current_peers` and skipping `exclude`.
+    def place_new(self, config: StreamConfig, *, reply: bytes) -> tuple[int, ...]:
+        """Select peers for a new stream, by default in the cluster of the client that waits on `reply`.
 
-        Raise ApiError if too few qualify.
+        Like all methods that select peers, raise ApiError if too few qualify.
         """
-        if self._standalone:
-            return (self._nodes.local.node_id,)
-        candidates = [self._build_candidate(node_id) for node_id in self._machine.nodes if node_id != exclude]
-        return select_peers(config, candidates, unique_tag=self._unique_tag, current_peers=current_peers)
+        if self._nodes.waiting_for and not self._machine.has_held_streams:
+            raise ApiError(ErrorCode.UNAVAILABLE)
+        origin = find_client_cluster(reply, self._list_clusters(), local=self._nodes.local.cluster)
+        return self._select(
+            config, [config.placement.cluster] if config.placement.cluster else self._list_clusters(first=origin)
+        )
+
+    def place(self, stream: Stream, config: StreamConfig, *, exclude: int = 0) -> tuple[int, ...]:
+        """Select peers for an existing stream, keeping as many as possible. Only a new placement changes its cluster."""
+        current = self._cluster_of(stream)
+        if current and config.placement == stream.config.placement:
+            clusters = [current]
+        else:
+            clusters = [config.placement.cluster] if config.placement.cluster else self._list_clusters(first=current)
+        return self._select(config, clusters, stream, exclude=exclude)
 
     def replace_peer(self, stream: Stream, node_id: int) -> tuple[int, ...]:
         """Return the stream's peers with `node_id` replaced. Raise ApiError if there is no replacement."""
         try:
-            return self.place(stream.config, current_peers=stream.assignment.peers, exclude=node_id)
+            return self.place(stream, stream.config, exclude=node_id)
         except ApiError:
             raise ApiError(ErrorCode.PEER_REMAP_FAILED) from None
+
+    def move_off(self, stream: Stream, node_id: int, tags: Sequence[str]) -> tuple[int, ...]:
+        """Replace `node_id` with a node that also has `tags`, or else move the whole stream to another cluster."""
+        placement = replace(stream.config.placement, tags=(*stream.config.placement.tags, *tags))
+        clusters = self._list_clusters(first=self._cluster_of(stream))
+        return self._select(replace(stream.config, placement=placement), clusters, stream, exclude=node_id, waived=tags)
+
+    def _select(
+        self,
+        config: StreamConfig,
+        clusters: Sequence[str],
+        stream: Stream | None = None,
+        *,
+        exclude: int = 0,
+        waived: Sequence[str] = (),
+    ) -> tuple[int, ...]:
+        """`waived` are placement tags that the stream's current peers need not match."""
+        if self._standalone:
+            return (self._nodes.local.node_id,)
+        peers = stream.assignment.peers if stream is not None else ()
+        candidates = [self._build_candidate(node_id, stream) for node_id in self._machine.nodes if node_id != exclude]
+        candidates = [replace(node, waived_tags=waived) if node.node_id in peers else node for node in candidates]
+        return select_peers(config, candidates, unique_tag=self._unique_tag, current_peers=peers, clusters=clusters)
+
+    def _list_clusters(self, *, first: str = "") -> list[str]:
+        return sorted(set(map(self._nodes.cluster_of, self._machine.nodes)), key=lambda name: (name != first, name))
+
+    def _cluster_of(self, stream: Stream) -> str:
+        """Return the stream's cluster, or an empty string if all of its peers were removed."""
+        members = (peer for peer in stream.assignment.peers if peer in self._machine.nodes)
+        return next(map(self._nodes.cluster_of, members), "")
+
+    def common_format(self) -> int:
+        """Return the newest stored format that all online nodes can read."""
+        return min(node.store_format_max for node in self._nodes.online_nodes())
 
     def has_quorum(self, stream: Stream) -> bool:
         """Return whether a quorum of the stream's peers is online."""
         peers = stream.assignment.peers
         return sum(self._nodes.is_online(node_id) for node_id in peers) > len(peers) // 2
 
-    def _build_candidate(self, node_id: int) -> Candidate:
+    def _build_candidate(self, node_id: int, placed: Stream | None) -> Candidate:
+        """Describe a node and its load, not counting the stream that is being `placed`."""
+        own = placed.assignment if placed is not None else None
         node = self._machine.nodes[node_id]
         configs = [
-            assignment.config for assignment in self._machine.assignments.values() if node_id in assignment.peers
+            assignment.config
+            for assignment in self._machine.assignments.values()
+            if node_id in assignment.peers and (own is None or assignment.group != own.group)
         ]
+        # The limits of the node and of the meta leader both apply, but neither evicts a replica.
+        limits = self._nodes.local.max_ha_assets, self._nodes.peers().get(node_id, self._nodes.local).max_ha_assets
+        ha_assets = sum(config.num_replicas > 1 for config in configs)
+        is_counted = own is not None and own.config.num_replicas > 1 and node_id in own.peers
         reserved = {"memory": 0, "file": 0}
         for config in configs:
             reserved[config.storage] += max(config.max_bytes, 0)
         return Candidate(
             node_id=node_id,
             name=node.name,
-            cluster=self._nodes.local.cluster,
+            cluster=self._nodes.cluster_of(node_id),
             tags=node.tags,
             is_online=self._nodes.is_online(node_id),
             streams=len(configs),
             memory_bytes=node.memory_bytes - reserved["memory"],
             file_bytes=node.file_bytes - reserved["file"],
+            is_at_ha_limit=not is_counted and any(0 < limit <= ha_assets for limit in limits),
         )
 
     def raft_peer(self, node_id: int) -> PeerId:

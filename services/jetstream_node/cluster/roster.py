@@ -15,20 +15,44 @@ NODES_MAX: Final = 1000
 
 
 class Roster:
-    """The latest announcement of each node in this cluster and domain."""
+    """The latest announcement of each node in this domain. Peers are the nodes that have the same home as this one."""
 
-    __slots__ = ("_peers", "local")
+    __slots__ = ("_domain", "_peers", "local")
 
     def __init__(self, local: Announcement) -> None:
         self.local = local
         self._peers: dict[int, tuple[Announcement, int]] = {}
+        self._domain: dict[tuple[str, int], tuple[Announcement, int]] = {}
+
+    def observe(self, announcement: Announcement, now_ns: int) -> Announcement | None:
+        """Record a node of any meta group in the domain. Return its previous announcement, or None if it is new."""
+        key = announcement.cluster, announcement.node_id
+        before, _ = self._domain.get(key, (None, 0))
+        if key == (self.local.cluster, self.local.node_id) or (before is None and len(self._domain) >= NODES_MAX):
+            return announcement
+        self._domain[key] = announcement, now_ns
+        return before
+
+    def domain_nodes(self, now_ns: int) -> list[Announcement]:
+        """Return the other online nodes of all meta groups in the domain."""
+        return [
+            announcement
+            for announcement, last_seen_ns in self._domain.values()
+            if not announcement.is_leaving and now_ns - last_seen_ns < OFFLINE_AFTER_NS
+        ]
 
     def update(self, announcement: Announcement, now_ns: int) -> bool:
-        """Record an announcement. Return whether it is new or has changed."""
-        is_foreign = (announcement.cluster, announcement.domain) != (self.local.cluster, self.local.domain)
-        if is_foreign or announcement.node_id == self.local.node_id:
+        """Record a peer's announcement. Return whether it is new or has changed."""
+        if announcement.domain != self.local.domain or announcement.node_id == self.local.node_id:
             return False
         before = self._peers.get(announcement.node_id)
+        is_twin = before is not None and before[0].cluster != announcement.cluster
+        if announcement.home != self.local.home:
+            if not is_twin:
+                self.mark_offline(announcement.node_id)
+            return False
+        if is_twin and not announcement.is_member:
+            return False  # a new server with the name of one in another cluster
         if before is None and len(self._peers) >= NODES_MAX:
             return False
         self._peers[announcement.node_id] = announcement, now_ns

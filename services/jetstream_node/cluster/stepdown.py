@@ -31,4 +31,8 @@ def choose_transferee(placement: Placement, members: Sequence[Announcement], *, 
     ]
     if not eligible:
         raise ApiError(ErrorCode.NO_SUITABLE_PEERS, "no replacement peer connected")
-    return eligible[0].node_id if required_tags else 0
+    return (
+        eligible[0].node_id
+        if required_tags or any(placement.cluster not in ("", peer.cluster) for peer in members)
+        else 0
+    )

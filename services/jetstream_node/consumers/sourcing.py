@@ -10,29 +10,33 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
-from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.streams.registry import Stream
 
 
-def adapt_config(config: ConsumerConfig, *, stream: StreamConfig, token: str) -> ConsumerConfig:
+def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> ConsumerConfig:
     """Adapt a sourcing consumer's configuration to the stream's retention policy. `token` makes its name unique."""
-    if not (config.direct and config.sourcing):
+    if config.direct and config.sourcing and config.name:
+        if stream.config.retention == "limits":
+            return replace(config, name=f"{config.name}-{token}")
+        config = replace(
+            config,
+            durable_name=config.name,
+            direct=False,
+            ack_policy="flow_control",
+            ack_wait=0,
+            max_deliver=0,
+            inactive_threshold=0,
+        )
+    existing = stream.consumers.get(config.durable_name) if resumes_at_ack_floor(config) else None
+    if existing is None:
         return config
-    name = config.name
-    if stream.retention == "limits":
-        return replace(config, name=name and f"{name}-{token}")
+    # The requested start position applies only to a new consumer.
     return replace(
         config,
-        name=name or token,
-        durable_name=name or token,
-        direct=False,
-        ack_policy="flow_control",
-        ack_wait=0,
-        max_deliver=0,
-        inactive_threshold=0,
-        # Resume after the ack floor, ignoring the requested start position.
-        deliver_policy="all",
-        opt_start_seq=0,
-        opt_start_time="",
+        deliver_policy=existing.config.deliver_policy,
+        opt_start_seq=existing.config.opt_start_seq,
+        opt_start_time=existing.config.opt_start_time,
+        mem_storage=existing.config.mem_storage,
     )
 
 

@@ -1,13 +1,16 @@
-"""Defaults and validation for consumer configurations."""
+"""Validation of consumer configurations. The order of the checks decides which error a client gets."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from datetime import datetime
 from typing import Final
 
 from msgspec.structs import replace
 
+from services.jetstream_node.consumers.defaults import SECOND_NS, apply_defaults, apply_ephemeral_default
+from services.jetstream_node.consumers.filters import any_overlap, has_redundant_filter
 from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
@@ -27,12 +30,6 @@ from services.shared.wire.quote import quote
 from services.shared.wire.times import ZERO_TIME, format_go_duration
 
 MILLISECOND_NS: Final = 1_000_000
-SECOND_NS: Final = 1_000_000_000
-ACK_WAIT_NS: Final = 30 * SECOND_NS
-DEFAULT_MAX_ACK_PENDING: Final = 1000
-DEFAULT_MAX_WAITING: Final = 512
-EPHEMERAL_INACTIVE_NS: Final = 5 * SECOND_NS
-PIN_TIMEOUT_NS: Final = 120 * SECOND_NS
 _GROUP: Final = re.compile(r"[a-zA-Z0-9/_=-]{1,16}")
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _POLICIES: Final = {
@@ -51,25 +48,33 @@ def get_filters(config: ConsumerConfig) -> list[str]:
 
 
 def normalize_config(
-    config: ConsumerConfig, *, stream: StreamConfig, limits: JetStreamLimits, standalone: bool = True
+    config: ConsumerConfig,
+    *,
+    stream: StreamConfig,
+    limits: JetStreamLimits,
+    pedantic: bool = False,
+    existing: ConsumerConfig | None = None,
 ) -> ConsumerConfig:
     """Return the configuration with defaults applied. Raise ApiError if it is invalid.
 
-    A `standalone` node allows only one replica.
+    `existing` is the configuration of the consumer with this name, if there is one.
     """
-    if config.num_replicas > 1 and standalone:
-        raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
-    if config.num_replicas > stream.num_replicas:
-        raise ApiError(ErrorCode.CONSUMER_REPLICAS_EXCEED_STREAM)
-    if config.ack_wait < 0:
-        raise ApiError(ErrorCode.ACK_WAIT_NEGATIVE)
+    if existing is not None:
+        # Only `CONSUMER.PAUSE` can change `pause_until`.
+        config = replace(config, pause_until=existing.pause_until)
+    level = required_api_level(config)
+    config = apply_defaults(config, stream=stream, limits=limits, pedantic=pedantic)
+    _check_names(config)
+    _check_replicas(config, stream)
     if any(wait_ns < 0 for wait_ns in config.backoff):
         raise ApiError(ErrorCode.BACKOFF_NEGATIVE)
+    if config.ack_wait < 0:
+        raise ApiError(ErrorCode.ACK_WAIT_NEGATIVE)
     _check_flow_control(config)
-    config = _apply_defaults(config, stream, limits)
-    _check_strings(config)
     if 0 < config.max_deliver < len(config.backoff):
         raise ApiError(ErrorCode.MAX_DELIVER_BELOW_BACKOFF)
+    if len(config.description.encode()) > DESCRIPTION_BYTES_MAX:
+        raise ApiError(ErrorCode.CONSUMER_DESCRIPTION_TOO_LONG)
     if config.deliver_subject:
         _check_push(config, stream)
     else:
@@ -81,26 +86,21 @@ def normalize_config(
         raise ApiError(ErrorCode.DIRECT_NEEDS_EPHEMERAL)
     _check_filters(config)
     _check_start(config)
-    sample = config.sample_freq.removesuffix("%")
-    if config.sample_freq and not _INTEGER.fullmatch(sample):
-        text = f"strconv.Atoi: parsing {quote(sample)}: invalid syntax"
-        raise ApiError(ErrorCode.SAMPLING_INVALID, f"failed to parse consumer sampling configuration: {text}")
+    _check_sampling(config)
     if config.flow_control and not config.idle_heartbeat:
         raise ApiError(ErrorCode.FLOW_CONTROL_NEEDS_HEARTBEAT)
-    if stream.retention == "workqueue" and not config.direct:
-        if config.ack_policy not in ("explicit", "flow_control"):
-            raise ApiError(ErrorCode.WORKQUEUE_NEEDS_EXPLICIT_ACK)
-        if config.deliver_policy != "all":
-            raise ApiError(ErrorCode.WORKQUEUE_NEEDS_DELIVER_ALL)
+    if metadata_size(config.metadata) > METADATA_BYTES_MAX:
+        raise ApiError(ErrorCode.CONSUMER_METADATA_TOO_LARGE)
     _check_priorities(config)
-    return with_api_level(config, required_api_level(config))
+    config = apply_ephemeral_default(config, existing)
+    return with_api_level(config, level)
 
 
 def required_api_level(config: ConsumerConfig) -> int:
     """Return the lowest API level that supports this configuration."""
     if config.ack_policy == "flow_control":
         return 4
-    return 1 if config.pause_until not in ("", ZERO_TIME) or config.priority_policy else 0
+    return 1 if config.pause_until not in ("", ZERO_TIME) or config.priority_policy or config.priority_timeout else 0
 
 
 def _check_flow_control(config: ConsumerConfig) -> None:
@@ -109,6 +109,10 @@ def _check_flow_control(config: ConsumerConfig) -> None:
         return
     if not config.deliver_subject:
         raise ApiError(ErrorCode.FLOW_ACK_NEEDS_PUSH)
+    if not config.flow_control:
+        raise ApiError(ErrorCode.FLOW_ACK_NEEDS_FLOW_CONTROL)
+    if config.idle_heartbeat != SECOND_NS:
+        raise invalid_stream("flow control ack policy heartbeat needs to be 1s")
     if config.max_ack_pending < 0:
         raise ApiError(ErrorCode.FLOW_ACK_NEEDS_MAX_PENDING)
     if config.ack_wait or config.backoff:
@@ -117,44 +121,36 @@ def _check_flow_control(config: ConsumerConfig) -> None:
         raise ApiError(ErrorCode.FLOW_ACK_WITH_MAX_DELIVER)
 
 
-def _apply_defaults(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamLimits) -> ConsumerConfig:
-    stream_limits = stream.consumer_limits
-    if config.max_deliver <= 0:
-        config = replace(config, max_deliver=-1)
-    if config.backoff:
-        config = replace(config, ack_wait=config.backoff[0])
-    elif config.ack_wait == 0 and config.ack_policy in ("all", "explicit"):
-        config = replace(config, ack_wait=ACK_WAIT_NS)
-    if config.ack_policy == "flow_control":
-        config = replace(config, flow_control=True, idle_heartbeat=SECOND_NS)
-    if config.max_ack_pending == 0 and config.ack_policy != "none":
-        maximums = (limits.max_ack_pending, stream_limits.max_ack_pending)
-        config = replace(
-            config, max_ack_pending=min((limit for limit in maximums if limit > 0), default=DEFAULT_MAX_ACK_PENDING)
-        )
-    if not config.deliver_subject and config.max_waiting <= 0:
-        config = replace(config, max_waiting=DEFAULT_MAX_WAITING)
-    config = replace(config, max_batch=max(config.max_batch, 0))
-    if config.inactive_threshold == 0:
-        default_ns = 0 if config.durable_name else EPHEMERAL_INACTIVE_NS
-        config = replace(config, inactive_threshold=stream_limits.inactive_threshold or default_ns)
-    if config.priority_policy == "pinned_client" and config.priority_timeout == 0:
-        config = replace(config, priority_timeout=PIN_TIMEOUT_NS)
-    return config
-
-
-def _check_strings(config: ConsumerConfig) -> None:
+def _check_names(config: ConsumerConfig) -> None:
     for name, label in ((config.name, "consumer name"), (config.durable_name, "consumer durable name")):
         if not is_valid_name(name):
             raise invalid_stream(f"{label} can not contain '.', '*', '>', '\\', '/'")
         if len(name.encode()) > NAME_CHARS_MAX:
             raise ApiError(ErrorCode.CONSUMER_NAME_TOO_LONG)
-    if len(config.description.encode()) > DESCRIPTION_BYTES_MAX:
-        raise ApiError(ErrorCode.CONSUMER_DESCRIPTION_TOO_LONG)
-    if metadata_size(config.metadata) > METADATA_BYTES_MAX:
-        raise ApiError(ErrorCode.CONSUMER_METADATA_TOO_LARGE)
+
+
+def _check_replicas(config: ConsumerConfig, stream: StreamConfig) -> None:
+    if config.num_replicas > stream.num_replicas:
+        raise ApiError(ErrorCode.CONSUMER_REPLICAS_EXCEED_STREAM)
     if config.num_replicas < 0:
         raise ApiError(ErrorCode.REPLICAS_NEGATIVE)
+    if stream.retention != "limits" and config.num_replicas not in (0, stream.num_replicas):
+        raise ApiError(ErrorCode.CONSUMER_REPLICAS_MUST_MATCH)
+
+
+def _check_sampling(config: ConsumerConfig) -> None:
+    if not config.sample_freq:
+        return
+    sample = config.sample_freq.removesuffix("%")
+    if not _INTEGER.fullmatch(sample):
+        cause = f"strconv.Atoi: parsing {quote(sample)}: invalid syntax"
+    elif abs(float(sample)) >= 2**63:
+        cause = f"strconv.Atoi: parsing {quote(sample)}: value out of range"
+    elif float(sample) < 0:
+        cause = "<nil>"
+    else:
+        return
+    raise ApiError(ErrorCode.SAMPLING_INVALID, f"failed to parse consumer sampling configuration: {cause}")
 
 
 def _check_push(config: ConsumerConfig, stream: StreamConfig) -> None:
@@ -171,8 +167,6 @@ def _check_push(config: ConsumerConfig, stream: StreamConfig) -> None:
         raise ApiError(ErrorCode.MAX_ACK_PENDING_NEEDS_ACKS)
     if 0 < config.idle_heartbeat < 100 * MILLISECOND_NS:
         raise ApiError(ErrorCode.HEARTBEAT_TOO_SHORT)
-    if config.priority_policy:
-        raise ApiError(ErrorCode.PUSH_WITH_PRIORITY_GROUPS)
 
 
 def _check_pull(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamLimits) -> None:
@@ -196,7 +190,7 @@ def _check_pull(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamL
 def _check_limits(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamLimits) -> None:
     stream_limits = stream.consumer_limits
     for maximum in (limits.max_ack_pending, stream_limits.max_ack_pending):
-        if maximum > 0 and not 0 <= config.max_ack_pending <= maximum:
+        if 0 < maximum < config.max_ack_pending:
             raise ApiError(
                 ErrorCode.MAX_ACK_PENDING_OVER_LIMIT, f"consumer max ack pending exceeds system limit of {maximum}"
             )
@@ -214,11 +208,10 @@ def _check_filters(config: ConsumerConfig) -> None:
     subjects = get_filters(config)
     if "" in subjects:
         raise ApiError(ErrorCode.FILTER_EMPTY)
-    for index, subject in enumerate(subjects):
-        if not is_valid_subject(subject):
-            raise invalid_stream("invalid subject")
-        if any(overlap(subject, earlier) for earlier in subjects[:index]):
-            raise ApiError(ErrorCode.FILTERS_OVERLAP)
+    if not all(map(is_valid_subject, subjects)):
+        raise invalid_stream("invalid subject")
+    if has_redundant_filter(subjects):
+        raise ApiError(ErrorCode.FILTERS_OVERLAP)
 
 
 def _check_start(config: ConsumerConfig) -> None:
@@ -229,14 +222,14 @@ def _check_start(config: ConsumerConfig) -> None:
         raise ApiError(ErrorCode.DELIVER_POLICY_INVALID, f"{prefix} start sequence is not set")
     if by_time and not config.opt_start_time:
         raise ApiError(ErrorCode.DELIVER_POLICY_INVALID, f"{prefix} start time is not set")
-    if policy == "last_per_subject" and not get_filters(config):
-        raise ApiError(ErrorCode.DELIVER_POLICY_INVALID, f"{prefix} filter subject is not set")
     if config.opt_start_seq and not by_sequence:
         # The repeated word matches nats-server's error text.
         label = "start start sequence" if by_time else "start sequence"
         raise ApiError(ErrorCode.DELIVER_POLICY_INVALID, f"{prefix} {label} is also set")
     if config.opt_start_time and not by_time:
         raise ApiError(ErrorCode.DELIVER_POLICY_INVALID, f"{prefix} start time is also set")
+    if policy == "last_per_subject" and not get_filters(config):
+        raise ApiError(ErrorCode.DELIVER_POLICY_INVALID, f"{prefix} filter subject is not set")
 
 
 def _check_priorities(config: ConsumerConfig) -> None:
@@ -247,23 +240,36 @@ def _check_priorities(config: ConsumerConfig) -> None:
         if config.priority_timeout:
             raise ApiError(ErrorCode.PINNED_TTL_NEEDS_POLICY)
         return
+    if config.deliver_subject:
+        raise ApiError(ErrorCode.PUSH_WITH_PRIORITY_GROUPS)
     if not groups:
         raise ApiError(ErrorCode.PRIORITY_POLICY_NEEDS_GROUP)
-    if "" in groups:
-        raise ApiError(ErrorCode.PRIORITY_GROUP_EMPTY)
-    if not all(_GROUP.fullmatch(group) for group in groups):
-        raise ApiError(ErrorCode.PRIORITY_GROUP_INVALID)
+    for group in groups:
+        check_group_name(group)
+
+
+def check_group_name(group: str) -> None:
+    """Raise ApiError unless `group` is a valid name for a priority group."""
+    if not _GROUP.fullmatch(group):
+        raise ApiError(ErrorCode.PRIORITY_GROUP_INVALID if group else ErrorCode.PRIORITY_GROUP_EMPTY)
+
+
+def check_workqueue_policies(config: ConsumerConfig) -> None:
+    """Reject a new work queue consumer that would leave messages in the stream."""
+    if config.ack_policy not in ("explicit", "flow_control"):
+        raise ApiError(ErrorCode.WORKQUEUE_NEEDS_EXPLICIT_ACK)
+    if config.deliver_policy != "all":
+        raise ApiError(ErrorCode.WORKQUEUE_NEEDS_DELIVER_ALL)
 
 
 def check_workqueue_overlap(config: ConsumerConfig, others: Iterable[ConsumerConfig]) -> None:
     """Reject overlapping filters: each message of a work queue belongs to one consumer."""
     own = get_filters(config)
-    for other in others:
-        theirs = get_filters(other)
-        if not own or not theirs:
-            raise ApiError(ErrorCode.WORKQUEUE_MULTIPLE_UNFILTERED)
-        if any(overlap(one, another) for one in own for another in theirs):
-            raise ApiError(ErrorCode.WORKQUEUE_FILTER_NOT_UNIQUE)
+    taken = [subject for other in others for subject in get_filters(other) or [">"]]
+    if taken and not own:
+        raise ApiError(ErrorCode.WORKQUEUE_MULTIPLE_UNFILTERED)
+    if any_overlap(own, taken):
+        raise ApiError(ErrorCode.WORKQUEUE_FILTER_NOT_UNIQUE)
 
 
 _IMMUTABLE_FIELDS: Final = (
@@ -285,6 +291,8 @@ def validate_update(old: ConsumerConfig, new: ConsumerConfig, *, bound: bool) ->
 
     `new` must be normalized. `bound` is whether the current deliver subject has a subscriber.
     """
+    if _is_same_instant(old.opt_start_time, new.opt_start_time):
+        new = replace(new, opt_start_time=old.opt_start_time)
     for key, text in _IMMUTABLE_FIELDS:
         if getattr(old, key) != getattr(new, key):
             raise ApiError(ErrorCode.CONSUMER_CREATE_FAILED, text)
@@ -296,6 +304,12 @@ def validate_update(old: ConsumerConfig, new: ConsumerConfig, *, bound: bool) ->
         raise ApiError(ErrorCode.CONSUMER_NAME_IN_USE)
     if old.max_waiting != new.max_waiting:
         raise ApiError(ErrorCode.CONSUMER_CREATE_FAILED, "max waiting can not be updated")
-    # Only `CONSUMER.PAUSE` can change `pause_until`.
-    merged = replace(new, pause_until=old.pause_until)
-    return with_api_level(merged, required_api_level(merged))
+    return new
+
+
+def _is_same_instant(one: str, other: str) -> bool:
+    """Compare RFC 3339 times to the microsecond, the precision at which some clients echo them."""
+    try:
+        return datetime.fromisoformat(one) == datetime.fromisoformat(other)
+    except ValueError:  # unset, or not a calendar date
+        return one == other

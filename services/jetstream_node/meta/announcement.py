@@ -42,6 +42,28 @@ class Announcement(Struct, frozen=True, kw_only=True):
     has_data: bool = False
     protocol: int = CLUSTER_PROTOCOL
     store_format_max: int = 1
+    store_format: int = 0
+    """The meta group's format, or 0 while this node does not know it."""
+    guest_of: str = ""
+    """The cluster whose meta group this node has joined, unless that is its own."""
+    has_gateway: bool = False
+    lacks_gateways: bool = False
+    """Another node of this cluster cannot exchange JetStream traffic with other clusters."""
+    members: dict[int, str] = {}
+    """The cluster of each node ID in the meta state. A gateway rejects a duplicate name, so that node may be unheard."""
+    max_ha_assets: int = 0
+    disconnected_accounts: tuple[str, ...] = ()
+    """Accounts whose stream leaders should be elsewhere (`jetstream_cluster_migrate`)."""
+
+    @property
+    def home(self) -> str:
+        """The cluster that this node's meta group is named after."""
+        return self.guest_of or self.cluster
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether this node belongs to the meta group of another cluster."""
+        return self.home != self.cluster
 
     @property
     def peer(self) -> PeerId:

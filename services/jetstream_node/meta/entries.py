@@ -18,8 +18,8 @@ LEGACY_NODE_ID: Final = 1
 """The ID of a node whose store predates node IDs."""
 
 
-class NodeRecord(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A member of the meta group."""
+class NodeRecord(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A member of the meta group. `cluster` needs format 2, and is empty in the group's home cluster."""
 
     node_id: int = field(name="number")
     storage_epoch: int = field(name="life")
@@ -28,6 +28,7 @@ class NodeRecord(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     tags: tuple[str, ...]
     memory_bytes: int
     file_bytes: int
+    cluster: str = ""
 
 
 class CreateStream(Struct, frozen=True, tag="create", forbid_unknown_fields=True):

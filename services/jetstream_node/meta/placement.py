@@ -28,6 +28,9 @@ class Candidate(Struct, frozen=True, kw_only=True):
     streams: int
     memory_bytes: int
     file_bytes: int
+    is_at_ha_limit: bool = False
+    """It holds as many other replicated streams as `max_ha_assets` allows."""
+    waived_tags: Collection[str] = ()
 
 
 class _RejectionReasons:
@@ -55,10 +58,29 @@ def select_peers(
     *,
     unique_tag: str = "",
     current_peers: Sequence[int] = (),
+    clusters: Sequence[str] = (),
 ) -> tuple[int, ...]:
-    """Return one node ID per replica, keeping eligible `current_peers`. Raise ApiError if too few nodes qualify."""
-    replicas, placement = config.num_replicas, config.placement
+    """Return one node ID per replica, keeping eligible `current_peers`. Raise ApiError if too few nodes qualify.
+
+    All peers are in one cluster: the first of `clusters` that has enough. `clusters` overrides the configured one.
+    """
     reasons = _RejectionReasons()
+    for cluster in clusters or (config.placement.cluster,):
+        nodes = [candidate for candidate in candidates if cluster in ("", candidate.cluster)]
+        chosen = _choose(config, nodes, unique_tag, current_peers, reasons)
+        if len(chosen) == config.num_replicas:
+            return chosen
+    raise ApiError(ErrorCode.NO_SUITABLE_PEERS, ", ".join(("no suitable peers for placement", *reasons.texts())))
+
+
+def _choose(
+    config: StreamConfig,
+    candidates: Sequence[Candidate],
+    unique_tag: str,
+    current_peers: Sequence[int],
+    reasons: _RejectionReasons,
+) -> tuple[int, ...]:
+    replicas, placement = config.num_replicas, config.placement
     eligible = [candidate for candidate in candidates if _is_eligible(candidate, config, placement, reasons)]
     prefix = _unique_tag_prefix(placement, unique_tag)
     # Offline nodes may be selected as long as a quorum is online.
@@ -78,18 +100,16 @@ def select_peers(
             continue
         seen_tags |= unique_tags
         chosen.append(candidate)
-    if len(chosen) < replicas:
-        raise ApiError(ErrorCode.NO_SUITABLE_PEERS, ", ".join(("no suitable peers for placement", *reasons.texts())))
     return tuple(candidate.node_id for candidate in chosen)
 
 
 def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placement, reasons: _RejectionReasons) -> bool:
     tags = {tag.lower() for tag in candidate.tags}
-    if placement.cluster not in ("", candidate.cluster):
-        return False
     if EXCLUDE_TAG in tags:
         return reasons.add("exclude tag set")
     for tag in placement.tags:
+        if tag in candidate.waived_tags:
+            continue
         name = tag.removeprefix("!")
         if tag == name and name.lower() not in tags:
             return reasons.add_tag("tags not matched", name)
@@ -97,6 +117,8 @@ def _is_eligible(candidate: Candidate, config: StreamConfig, placement: Placemen
             return reasons.add_tag("tags excluded", name)
     if max(config.max_bytes, 0) > _available_bytes(candidate, config):
         return reasons.add("insufficient storage")
+    if candidate.is_at_ha_limit and config.num_replicas > 1:
+        return reasons.add("miscellaneous issue")
     return True
 
 

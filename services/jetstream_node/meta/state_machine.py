@@ -20,7 +20,8 @@ from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.engine.streams import PeerId
 
 FIRST_GROUP: Final = 1
-VERSION: Final = 1
+VERSIONS: Final = (1, 2)
+"""Snapshots have version 2 from stored format 2 on, because release faf2cff checks nothing else."""
 SKIPPED_GROUPS: Final = 1 << 16
 
 
@@ -192,7 +193,7 @@ class MetaStateMachine:
     def snapshot(self) -> str:
         """Serialize the state as JSON."""
         snapshot = _Snapshot(
-            version=VERSION,
+            version=min(self.store_format, max(VERSIONS)),
             applied=self.applied,
             next_group=self._next_group,
             streams=list(self.assignments.values()),
@@ -208,8 +209,8 @@ class MetaStateMachine:
     def restore(self, text: str) -> None:
         """Replace the state with a snapshot. Raise ValueError for an unsupported version."""
         state = json.loads(text)
-        if state["version"] != VERSION:
-            raise ValueError(f"the meta state has format version {state['version']}, expected {VERSION}")
+        if state["version"] not in VERSIONS:
+            raise ValueError(f"the meta state has format version {state['version']}, expected at most {max(VERSIONS)}")
         snapshot = from_json(state, _Snapshot)
         self.applied = snapshot.applied
         self._next_group = snapshot.next_group

@@ -17,7 +17,16 @@ from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine.operations import Status
 from services.shared.engine.streams import META
 from services.shared.process.node_usage import own_usage
-from services.shared.system.reports import ConsumerStatus, Disk, Follower, Group, JetStreamReport, Process, Replica
+from services.shared.system.reports import (
+    ConsumerStatus,
+    Disk,
+    Follower,
+    Group,
+    JetStreamReport,
+    Process,
+    ReadCounters,
+    Replica,
+)
 from services.shared.wire.internal_subjects import CLUSTER_PROTOCOL
 
 
@@ -31,6 +40,7 @@ class GroupzOptions(msgspec.Struct, frozen=True):
 class _Status(msgspec.Struct, frozen=True):
     groups: dict[int, RaftStatus]
     disk: Disk
+    reads: ReadCounters
 
 
 class GroupReporter:
@@ -81,6 +91,7 @@ class GroupReporter:
             is_lame_duck=health.is_lame_duck,
             storage_error=health.storage,
             disk=status.disk,
+            reads=status.reads,
             elections=self._leaders.elections_won,
             cluster_protocol=CLUSTER_PROTOCOL,
             store_format=self._machine.store_format,

@@ -81,4 +81,6 @@ class HealthMonitor:
     def _reaches_meta_leader(self) -> bool:
         """Return whether requests from this node's clients can reach a meta leader."""
         leader = self._nodes.peers().get(self._leaders.leader_of(META))
-        return self._leaders.is_leader(META) or (leader is not None and leader.server_id in self._router.info.connected)
+        return self._leaders.is_leader(META) or (
+            leader is not None and self._router.info.reaches(leader.server_id, leader.cluster)
+        )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
-from msgspec import Struct
+from msgspec import Struct, to_builtins
 
 from services.jetstream_node.api.request import build_consumer_info
 from services.jetstream_node.schema.config import API_LEVEL, render_config
@@ -82,8 +82,13 @@ def build_limits(settings: JetStreamOptions) -> JsonObject:
     entries = {
         "max_request_batch": settings.limits.max_request_batch,
         "max_ack_pending": settings.limits.max_ack_pending,
+        "max_ha_assets": settings.limits.max_ha_assets,
         "max_duplicate_window": settings.limits.duplicate_window_ns,
         "default_max_consumers": settings.limits.default_max_consumers,
+        "max_batch_inflight_per_stream": settings.limits.batch.max_inflight_per_stream,
+        "max_batch_inflight_total": settings.limits.batch.max_inflight_total,
+        "max_batch_size": settings.limits.batch.max_msgs,
+        "max_batch_timeout": settings.limits.batch.timeout_ns,
     }
     return {name: value for name, value in entries.items() if value}
 
@@ -211,6 +216,8 @@ def _build_stream_detail(stream: Stream, stats: StreamStats, options: Mapping[st
         **({"config": render_config(stream.config)} if with_config else {}),
         "state": _state(stream, stats),
     }
+    if backlogs := stats.streams[stream.group].dead_letters:
+        detail["dead_letters"] = to_builtins(backlogs)
     consumers: dict[str, list[JsonObject]] = {"consumer_detail": [], "direct_consumer_detail": []}
     for view in sorted(stats.consumers.get(stream.group, ()), key=lambda view: view.name):
         consumer = Consumer(view.name, view.config, view.created)

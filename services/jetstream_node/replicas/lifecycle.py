@@ -16,6 +16,7 @@ from services.jetstream_node.storage.queries import ConsumerView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.advisories import Advisory
+from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
 from services.jetstream_node.streams.subjects import (
@@ -30,14 +31,21 @@ from services.shared.wire.jetstream_errors import ErrorCode
 class StreamLifecycle:
     """Keeps the registry's consumers and the stream worker's subscriptions up to date."""
 
-    __slots__ = ("_advise", "_domain", "_served", "_source_links", "_staged", "_store")
+    __slots__ = ("_advise", "_dead_letters", "_domain", "_served", "_source_links", "_staged", "_store")
 
     def __init__(
-        self, store: StreamStore, *, domain: str, source_links: SourceLinks, advise: Callable[[int, Advisory], None]
+        self,
+        store: StreamStore,
+        *,
+        domain: str,
+        source_links: SourceLinks,
+        dead_letters: DeadLetterSubjects,
+        advise: Callable[[int, Advisory], None],
     ) -> None:
         self._store = store
         self._domain = domain
         self._advise = advise
+        self._dead_letters = dead_letters
         self._served: dict[int, tuple[Account, Stream, set[Subscription]]] = {}
         self._staged: set[int] = set()
         self._source_links = source_links
@@ -54,7 +62,8 @@ class StreamLifecycle:
         stream.consumers = {
             view.name: Consumer(view.name, view.config, view.created, view.watch) for view in result.consumers
         }
-        stream_subscriptions = set(iter_stream_subscriptions(account, stream, domain=self._domain))
+        stream_subscriptions = set(iter_stream_subscriptions(account, stream))
+        stream_subscriptions.update(self._dead_letters.subscriptions(account, stream))
         self._served[stream.group] = account, stream, stream_subscriptions
         if is_staged(stream.config):
             self._staged.add(stream.group)
@@ -90,7 +99,7 @@ class StreamLifecycle:
     def stop_serving(self, group: int, *, deleted: bool) -> None:
         """Stop serving a stream because leadership was lost or the stream was `deleted`."""
         account, stream, stream_subscriptions = self._served.pop(group)
-        self._source_links.stop(group)
+        self._source_links.stop(group, deleted=deleted)
         self._staged.discard(group)
         subscriptions = sorted(stream_subscriptions)
         for consumer in stream.consumers.values():
@@ -108,7 +117,8 @@ class StreamLifecycle:
         if group not in self._served:
             return
         account, stream, before = self._served[group]
-        after = set(iter_stream_subscriptions(account, stream, domain=self._domain))
+        after = set(iter_stream_subscriptions(account, stream))
+        after.update(self._dead_letters.subscriptions(account, stream))
         self._served[group] = account, stream, after
         if group in self._staged and not is_staged(stream.config):
             self._staged.discard(group)

@@ -43,6 +43,9 @@ class NotificationHandler:
         if notification.kind == "gap":
             self._source_links.on_gap(group, notification.source)
             return
+        if notification.kind.startswith("dead_letter"):
+            self._log_dead_letters(f"{account.name} > {stream.name}", notification)
+            return
         consumer = stream.consumers.get(notification.consumer)
         if notification.kind == "inactive" and consumer is not None:
             self._nursery.start_soon(self._delete_inactive, account, stream, consumer)
@@ -54,6 +57,19 @@ class NotificationHandler:
         advisory = from_notification(account.name, stream.name, notification)
         if advisory is not None:
             self._lifecycle.advise(account, advisory)
+
+    def _log_dead_letters(self, origin: str, notification: Notification) -> None:
+        letters = f"JetStream: dead letters from '{origin}' to '{notification.target}'"
+        message = f"message {notification.stream_seq} of consumer '{notification.consumer}'"
+        match notification.kind:
+            case "dead_letters_stuck":
+                self._log.warn(f"{letters} are stuck: {notification.reason}")
+            case "dead_letters_resumed":
+                self._log.info(f"{letters} are being stored again")
+            case "dead_letter_removed":
+                self._log.warn(f"{letters}: {message} was removed while it waited; its content may be missing")
+            case "dead_letter_looped":
+                self._log.warn(f"{letters}: {message} has reached the hop limit and stays in its stream")
 
     async def _delete_inactive(self, account: Account, stream: Stream, consumer: Consumer) -> None:
         with suppress(ApiError):  # deleted concurrently, or leadership was lost

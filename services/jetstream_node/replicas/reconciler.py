@@ -12,6 +12,7 @@ import trio
 from services.jetstream_node.cluster.leaders import TRANSFER_TIMEOUT_S, LeaderTracker
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine, StreamAssignment
+from services.jetstream_node.replicas.direct_gets import DirectGetSubscriptions
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.steps import ReplicaState, Step, next_step
 from services.jetstream_node.schema.errors import ApiError
@@ -19,6 +20,7 @@ from services.jetstream_node.storage import commands
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Registry, Stream
 from services.jetstream_node.streams.staging import engine_config
+from services.jetstream_node.streams.stale_reads import allows_stale_reads
 from services.shared.engine.operations import Assign, Quarantine, epoch
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -61,6 +63,7 @@ class Reconciler:
         lifecycle: StreamLifecycle,
         leaders: LeaderTracker,
         log: Logger,
+        domain: str = "",
     ) -> None:
         self._machine = machine
         self._registry = registry
@@ -68,6 +71,8 @@ class Reconciler:
         self._lifecycle = lifecycle
         self._leaders = leaders
         self._log = log
+        self._direct_gets = DirectGetSubscriptions(store, registry, domain=domain)
+        self._is_stopping = False
         self._is_suspended = False
         self._replicas: dict[int, ReplicaState] = {}
         self._reconciling: set[int] = set()
@@ -106,6 +111,8 @@ class Reconciler:
             self._get_replica(assignment.group).on_disk = True
             if assignment.hosts != change.before.hosts:
                 self._store.operate_nowait(Assign(assignment.group, assignment.hosts))
+        if len({side is None or allows_stale_reads(side.config) for side in (change.before, change.after)}) > 1:
+            self._direct_gets.recheck_mirrors()
         self._schedule(assignment.group)
         self._signals.notify(assignment.group)
 
@@ -118,6 +125,17 @@ class Reconciler:
         else:
             replica.lost_leadership = True  # leadership may return before the next step runs
         self._schedule(group)
+
+    def on_readable_change(self, group: int, is_readable: bool) -> None:
+        """Record whether the local replica is fit to answer direct gets."""
+        self._get_replica(group).is_readable = is_readable
+        self._schedule(group)
+
+    def stop_follower_reads(self) -> None:
+        """Leave direct gets to the other replicas, because this node is about to stop."""
+        self._is_stopping = True
+        for group, replica in self._replicas.items():
+            self._update_direct_gets(group, replica)
 
     def on_membership_change(self, group: int, change_index: int) -> None:
         """Record that a group led by this node has completed a membership change."""
@@ -229,8 +247,18 @@ class Reconciler:
     def _get_replica(self, group: int) -> ReplicaState:
         return self._replicas.setdefault(group, ReplicaState())
 
+    def _update_direct_gets(self, group: int, replica: ReplicaState) -> None:
+        assignment = self._machine.by_group.get(group)
+        is_hosted = assignment is not None and self._leaders.local_id in assignment.hosts and not assignment.restorer
+        is_fit = replica.is_serving or (replica.is_readable and not self._is_stopping)
+        if self._nursery is not None and is_hosted and is_fit and not self._is_suspended:
+            self._direct_gets.offer(group, self._nursery, is_leader=replica.is_serving)
+        else:
+            self._direct_gets.withdraw(group)
+
     def _schedule(self, group: int) -> None:
         replica = self._get_replica(group)
+        self._update_direct_gets(group, replica)
         if self._nursery is None or group in self._reconciling:
             return
         if self._next_step(group, replica) is not None:
@@ -257,9 +285,13 @@ class Reconciler:
     ) -> None:
         if step is Step.LEAVE:
             replica.is_serving = False
+            self._update_direct_gets(group, replica)
             account, stream = self._registry.by_group.get(group, (None, None))
             consumers = list(stream.consumers.values()) if stream else []
             self._lifecycle.stop_serving(group, deleted=assignment is None)
+            if assignment is None:
+                with suppress(ApiError):  # leadership was lost, which has ended the pulls
+                    await self._store.execute(group, commands.EndPulls())
             if assignment is not None and len(assignment.hosts) > 1 and account and stream:
                 await self._coordinator.on_leadership_change(account, stream, consumers, False)
             return
@@ -272,7 +304,7 @@ class Reconciler:
             if reason:
                 await self._store.operate(Quarantine(group, reason))
             await self._store.remove(group)
-            replica.on_disk = replica.is_open = False
+            replica.on_disk = replica.is_open = replica.is_readable = False
             self._leaders.forget(group)
             return
         match step:
@@ -287,6 +319,7 @@ class Reconciler:
                 replica.lost_leadership = False
                 await self._lifecycle.serve(account, stream)
                 replica.is_serving = True
+                self._update_direct_gets(group, replica)
                 if len(assignment.hosts) > 1:
                     await self._coordinator.on_leadership_change(account, stream, list(stream.consumers.values()), True)
             case Step.MOVE:

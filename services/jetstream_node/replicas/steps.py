@@ -36,6 +36,7 @@ class ReplicaState:
         "completed_move",
         "is_leader",
         "is_open",
+        "is_readable",
         "is_serving",
         "lost_leadership",
         "on_disk",
@@ -54,6 +55,8 @@ class ReplicaState:
         self.lost_leadership = False
         """Leadership was lost after serving began, so cached state and subscriptions may be stale."""
         self.is_serving = False
+        self.is_readable = False
+        """The replica is an intact, caught-up voter, or was one when it lost its leader."""
         self.version = 0
         """Meta log index of the applied configuration."""
         self.requested_move = 0

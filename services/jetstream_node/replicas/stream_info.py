@@ -98,14 +98,18 @@ class InfoBuilder:
         Empty without mirrors or on a standalone node.
         """
         mirrors = [
-            other.name
+            other
             for other in account.streams.values()
             if (mirror := other.config.mirror) and mirror.name == stream.name and not mirror.is_external
         ]
         if self.context is None or not mirrors:
             return {}
-        location = {**({"domain": self._domain} if self._domain else {}), "cluster": self.context.cluster}
-        return {"alternates": [{"name": name, **location} for name in (stream.name, *mirrors)]}
+        domain, locate = {"domain": self._domain} if self._domain else {}, self.context.locate
+        return {
+            "alternates": [
+                {"name": one.name, **domain, "cluster": locate(one.assignment.peers)} for one in (stream, *mirrors)
+            ]
+        }
 
     def offline_info(self, stream: Stream, *, now: str) -> JsonObject:
         """Return the `STREAM.LIST` entry of a stream whose leader did not respond."""

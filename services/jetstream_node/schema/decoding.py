@@ -64,7 +64,7 @@ def is_empty(body: bytes) -> bool:
         return True
     try:
         return bool(json.loads(body) == {})
-    except ValueError:
+    except (ValueError, RecursionError):
         return False
 
 
@@ -75,6 +75,8 @@ def decode_optional(body: bytes, kind: type[T], *, strict: bool) -> T:
 
 def decode(body: bytes, kind: type[T], *, strict: bool) -> T:
     """Decode a request body. Raise ApiError with Go's error message if it is invalid."""
+    if not body.strip():
+        return kind()
     try:
         value = json.loads(body, parse_float=_Number)
     except (ValueError, RecursionError) as error:
@@ -120,11 +122,11 @@ def _build_decoder(annotation: Any, mode: _Mode) -> _Decoder:
     if origin is Literal:
         return partial(_decode_choice, args, next((item for item in markers if isinstance(item, Choice)), Choice()))
     if origin in (list, tuple):  # the elements of a tuple must have one type
-        return partial(_decode_array, origin, _build_decoder(args[0], mode), go_type)
+        return partial(_decode_array, origin, _build_decoder(args[0], mode), _zero_value(args[0], mode), go_type)
     if mode is _Mode.INTERNAL and kind == dict[str, str]:
         return _decode_stored_metadata
     if origin is dict:
-        return partial(_decode_map, _build_decoder(args[1], mode), go_type)
+        return partial(_decode_map, _build_decoder(args[1], mode), _zero_value(args[1], mode), go_type)
     if issubclass(kind, Struct):
         return _build_struct_decoder(kind, mode)
     if mode is not _Mode.INTERNAL and go_type == "time.Time":
@@ -191,16 +193,25 @@ def _go_type(kind: Any) -> str:
     return {str: "string", int: "int", bool: "bool"}.get(kind) or f"server.{_name(kind)}"
 
 
-def _decode_array(kind: type, element: _Decoder, go_type: str, value: Any, path: str) -> Any:
+def _zero_value(annotation: Any, mode: _Mode) -> object:
+    """Return the JSON value that replaces a null element of an array or map in a client's request."""
+    kind = get_args(annotation)[0] if get_origin(annotation) is Annotated else annotation
+    if mode is _Mode.INTERNAL or not isinstance(kind, type):
+        return None
+    return {} if issubclass(kind, Struct) else {str: "", int: 0}.get(kind)
+
+
+def _decode_array(kind: type, element: _Decoder, zero: object, go_type: str, value: Any, path: str) -> Any:
     if not isinstance(value, list):
         raise _type_error(value, path, go_type)
-    return kind(element(item, path) for item in value if item is not None)
+    items = (zero if item is None else item for item in value)
+    return kind(element(item, path) for item in items if item is not None)
 
 
-def _decode_map(element: _Decoder, go_type: str, value: Any, path: str) -> JsonObject:
+def _decode_map(element: _Decoder, zero: object, go_type: str, value: Any, path: str) -> JsonObject:
     if not isinstance(value, dict):
         raise _type_error(value, path, go_type)
-    return {key: element(item, path) for key, item in value.items()}
+    return {key: element(zero if item is None else item, path) for key, item in value.items()}
 
 
 def _decode_stored_metadata(value: object, path: str) -> dict[str, str]:

@@ -24,7 +24,7 @@ class ExternalStream(Verbatim, frozen=True):
 
 
 class StreamConsumerSource(Verbatim, frozen=True):
-    """An existing consumer to source from. Validation rejects it as unsupported."""
+    """An existing consumer to source from."""
 
     name: str = ""
     deliver_subject: str = ""
@@ -84,7 +84,7 @@ class StreamConfig(Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     max_msgs_per_subject: Always[Int64] = 0
     max_msg_size: Int32 = 0
     discard: Always[Annotated[Literal["old", "new"], Choice(ignore_case=True)]] = "old"
-    storage: Always[Annotated[Literal["file", "memory"], Choice(ignore_case=True)]] = "file"
+    storage: Always[Literal["file", "memory"]] = "file"
     num_replicas: Always[int] = 0
     no_ack: bool = False
     duplicate_window: Duration = 0

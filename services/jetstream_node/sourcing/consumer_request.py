@@ -1,4 +1,4 @@
-"""Builds the consumer create request that a mirror or source sends to its origin."""
+"""Builds the consumer requests that a mirror or source sends to its origin."""
 
 from __future__ import annotations
 
@@ -10,10 +10,8 @@ from msgspec.structs import replace
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource
+from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.identity import build_identity_header
-from services.jetstream_node.storage.queries import SourceView
 from services.jetstream_node.streams.registry import Stream
 from services.jetstream_node.streams.subjects import API_PREFIX, short_hash
 from services.shared.wire.json_text import encode_json
@@ -36,9 +34,16 @@ class ConsumerRequest(Struct, frozen=True, kw_only=True):
         return json.dumps({"stream_name": self.origin, "config": to_json(self.config)}).encode()
 
 
-def list_sources(config: StreamConfig) -> list[StreamSource]:
-    """Return a stream's sources, or its mirror as a one-element list."""
-    return [config.mirror] if config.mirror is not None else list(config.sources)
+def format_consumer_name(stream: Stream, source: StreamSource, *, account: str, domain: str) -> str:
+    """Return the name under which an interest or work queue origin keeps the consumer."""
+    stable_id = short_hash(encode_json([domain, account, stream.name, to_json(source)]).decode())
+    return f"JS_{'SRC' if stream.config.mirror is None else 'MIRROR'}_{stable_id}"
+
+
+def format_api_subject(source: StreamSource, action: str, *tokens: str) -> str:
+    """Return the subject of a `CONSUMER` request to the origin. Empty tokens are left out."""
+    api = f"{source.external.api}." if source.external.api else API_PREFIX
+    return f"{api}CONSUMER.{action}.{'.'.join(filter(None, (source.name, *tokens)))}"
 
 
 def build_consumer_request(
@@ -51,6 +56,7 @@ def build_consumer_request(
     domain: str,
     token: str,
     supports_sourcing: bool = True,
+    in_memory: bool = False,
 ) -> ConsumerRequest:
     """Build the request for a consumer that starts after `last_seq`. `token` must be unique.
 
@@ -58,12 +64,13 @@ def build_consumer_request(
     cannot start over, so it sends none.
 
     The consumer name is stable, so that an interest or work queue origin can keep the consumer. Without
-    `supports_sourcing`, each request uses a new name.
+    `supports_sourcing`, each request uses a new name. `in_memory` matches a consumer that an earlier release created.
     """
     kind, letter = ("mirror", "M") if stream.config.mirror is not None else ("src", "S")
     deliver = f"{source.external.deliver or '$JS'}.{letter}.{token}"
-    stable_id = short_hash(encode_json([domain, account, stream.name, to_json(source)]).decode())
-    name = f"JS_{kind.upper()}_{stable_id if supports_sourcing else token}"
+    name = format_consumer_name(stream, source, account=account, domain=domain)
+    if not supports_sourcing:
+        name = f"JS_{kind.upper()}_{token}"
     filters = [transform.src for transform in source.subject_transforms if transform.src]
     if not filters and source.filter_subject:
         filters = [source.filter_subject]
@@ -77,8 +84,8 @@ def build_consumer_request(
         flow_control=True,
         idle_heartbeat=SECOND_NS,
         inactive_threshold=INACTIVE_NS,
-        num_replicas=1,
-        mem_storage=True,
+        num_replicas=int(in_memory),
+        mem_storage=in_memory,
         direct=True,
         sourcing=supports_sourcing,
         metadata={
@@ -91,27 +98,9 @@ def build_consumer_request(
         config = replace(config, deliver_policy="by_start_sequence", opt_start_seq=start_seq)
     elif source.opt_start_time:
         config = replace(config, deliver_policy="by_start_time", opt_start_time=source.opt_start_time)
-    api = f"{source.external.api}." if source.external.api else API_PREFIX
     return ConsumerRequest(
-        subject=f"{api}CONSUMER.CREATE.{'.'.join(filter(None, (source.name, name, config.filter_subject)))}",
-        headers=build_identity_header(identity) if supports_sourcing and kind == "src" else b"",
+        subject=format_api_subject(source, "CREATE", name, config.filter_subject),
+        headers=build_identity_header(identity) if identity and supports_sourcing and kind == "src" else b"",
         origin=source.name,
         config=config,
     )
-
-
-def build_source_info(
-    source: StreamSource, state: SourceView, error: JsonObject | None, *, is_mirror: bool
-) -> JsonObject:
-    """Build the stream info entry of one mirror or source."""
-    position = {} if is_mirror or not state.seq else {"seq": state.seq}
-    encoded = to_json(source)
-    options = {key: encoded[key] for key in ("external", "filter_subject", "subject_transforms") if encoded.get(key)}
-    return {
-        "name": source.name,
-        "lag": state.lag,
-        **position,
-        "active": state.active,
-        **options,
-        **({"error": error} if error else {}),
-    }

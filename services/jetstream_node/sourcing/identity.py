@@ -26,25 +26,25 @@ def compute_identity(stream: Stream) -> str:
     return short_hash(stream.created)
 
 
+def parse_identity(headers: bytes) -> str | None:
+    """Return the identity in a header block, or None if the header is absent."""
+    found = _HEADER_REGEX.search(headers)
+    return found[1].decode(errors="replace") if found else None
+
+
 def check_identity(stream: Stream, config: ConsumerConfig, headers: bytes) -> None:
     """Raise ApiError if the requesting mirror or source expects a different stream identity."""
-    expected = _HEADER_REGEX.search(headers) if config.direct or config.sourcing else None
-    if expected is not None and expected[1] and expected[1].decode(errors="replace") != compute_identity(stream):
+    if (config.direct or config.sourcing) and parse_identity(headers) not in (None, "", compute_identity(stream)):
         raise ApiError(
             ErrorCode.STREAM_IDENTITY_MISMATCH, f"consumer's stream identity does not match: {compute_identity(stream)}"
         )
 
 
 def build_identity_header(expected: str) -> bytes:
-    """Build the headers of a create request for a sourcing consumer."""
+    """Build the headers of a create or reset request for a sourcing consumer."""
     return f"NATS/1.0\r\n{_HEADER}: {expected or UNKNOWN}\r\n\r\n".encode()
 
 
 def build_identity_response_header(stream: Stream) -> bytes:
     """Build the headers of the response to a mirror or source."""
     return build_identity_header(compute_identity(stream))
-
-
-def parse_identity_error(error: ApiError) -> str:
-    """Return the origin's identity from a mismatch error, or an empty string for any other error."""
-    return error.description.rpartition(" ")[2] if error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH else ""

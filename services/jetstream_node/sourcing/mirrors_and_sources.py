@@ -1,71 +1,43 @@
-"""Keeps mirrors and sources connected to their origin streams.
+"""Runs the mirrors and sources of the streams that this node leads.
 
-Each has a hidden consumer on the origin, which delivers directly to the stream worker. This module is the slow path: it
-creates the consumer, and recreates it after a sequence gap or a stall.
+Each has a consumer on the origin, which delivers directly to the stream worker. This package is the slow path: it
+creates the consumer, recreates it after a sequence gap or a stall, and deletes it together with the mirror or source.
 """
 
 from __future__ import annotations
 
-import json
-import random
+import itertools
+from collections.abc import Sequence
 from typing import Final
 
 import trio
 
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
-from services.jetstream_node.schema.stream_config import StreamSource
-from services.jetstream_node.sourcing.consumer_request import (
-    ConsumerRequest,
-    build_consumer_request,
-    build_source_info,
-    list_sources,
-)
-from services.jetstream_node.sourcing.identity import parse_identity_error
-from services.jetstream_node.storage import commands, queries
-from services.jetstream_node.storage.queries import SourceView
+from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link
+from services.jetstream_node.sourcing.origin_client import OriginClient
+from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.sources import format_label, list_sources
 from services.jetstream_node.streams.staging import is_staged
-from services.jetstream_node.transport.requester import Requester, generate_token
-from services.shared.engine.streams import GROUP_BITS, SOURCED
-from services.shared.wire.jetstream_errors import ErrorCode
+from services.jetstream_node.transport.requester import Requester
+from services.shared.telemetry.log import Logger
 
-REQUEST_TIMEOUT_S: Final = 30.0
-FIRST_ATTEMPT_TIMEOUT_S: Final = 1.0
-"""Timeout of the first attempt, doubled on each retry. An origin that is still starting may miss the request."""
-STALL_TIMEOUT_S: Final = 10.0
-GAP_DELAY_S: Final = 0.25
-"""Delay before recreating the consumer after a gap, so that a full stream does not cause a busy loop."""
-STALL_TIMEOUT_NS: Final = 10_000_000_000
-BACKOFF_MIN_S: Final = 10.0
-BACKOFF_MAX_S: Final = 120.0
-_JITTER: Final = (0.9, 1.1)
-_SOURCING_UNSUPPORTED: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
-"""Error codes returned by older servers that do not support sourcing consumers."""
-
-
-class _Link:
-    """Connection state of one mirror or source."""
-
-    __slots__ = ("error", "gap", "identity", "scope", "supports_sourcing")
-
-    def __init__(self) -> None:
-        self.supports_sourcing = True
-        self.identity = ""
-        self.error: JsonObject | None = None
-        self.gap = trio.Event()
-        self.scope = trio.CancelScope()
+HANDOVER_TIMEOUT_S: Final = 30.0
+"""How long the consumer of a changed source keeps the origin's messages for its successor."""
 
 
 class SourceLinks:
-    """Runs one task for each mirror and source of the streams that this node leads."""
+    """Runs one task for each mirror and source."""
 
-    def __init__(self, store: StreamStore, requester: Requester, *, domain: str) -> None:
+    def __init__(self, store: StreamStore, requester: Requester, *, domain: str, log: Logger) -> None:
         self._domain = domain
         self._store = store
         self._requester = requester
-        self._links: dict[int, list[_Link]] = {}
+        self._log = log
+        self._links: dict[int, list[Link]] = {}
+        self._numbers = itertools.count()
         self._enabled = trio.Event()
 
     def enable(self) -> None:
@@ -80,103 +52,62 @@ class SourceLinks:
             await trio.sleep_forever()
 
     def start(self, account: Account, stream: Stream) -> None:
-        """Start or restart the links of a new or reconfigured stream."""
-        self.stop(stream.group)
-        sources = list_sources(stream.config)
-        if not sources or is_staged(stream.config):
-            return
-        links = self._links[stream.group] = [_Link() for _ in sources]
-        for index, source in enumerate(sources):
-            self._nursery.start_soon(self._run_link, account, stream, index, source, links[index])
+        """Match the links to the configuration of a new or updated stream. Unchanged sources stay connected."""
+        previous = list(self._links.pop(stream.group, ()))
+        links = []
+        for source in [] if is_staged(stream.config) else list_sources(stream.config):
+            origin = OriginClient(self._requester, account, stream, source, domain=self._domain)
+            if link := next((link for link in previous if link.update(origin)), None):
+                previous.remove(link)
+            else:
+                link = Link(next(self._numbers), origin, self._store, self._log)
+                self._nursery.start_soon(link.run, self._enabled)
+            links.append(link)
+        if links:
+            self._links[stream.group] = links
+        for link in previous:
+            link.cancel()
+            self._nursery.start_soon(self._delete_consumer, link, links)
 
-    def stop(self, group: int) -> None:
-        """Cancel all links of a stream."""
+    def stop(self, group: int, *, deleted: bool) -> None:
+        """Cancel all links of a stream. If it was `deleted`, delete their consumers too."""
         for link in self._links.pop(group, ()):
-            link.scope.cancel()
+            link.cancel()
+            if deleted:
+                self._nursery.start_soon(self._delete_consumer, link, ())
 
-    def on_gap(self, group: int, index: int) -> None:
-        """Recreate a source's consumer because the stream missed a message."""
-        for link in self._links.get(group, ())[index : index + 1]:
-            link.gap.set()
+    def on_gap(self, group: int, number: int) -> None:
+        """Reconnect the link with this number."""
+        for link in self._links.get(group, ()):
+            if link.number == number:
+                link.on_gap()
 
     async def build_info(self, stream: Stream) -> JsonObject:
         """Return the `mirror` or `sources` field of stream info."""
-        sources, links = list_sources(stream.config), self._links.get(stream.group)
-        if not sources or links is None:
+        links = self._links.get(stream.group)
+        if links is None:
             return {}
-        is_mirror = stream.config.mirror is not None
         states = (await self._store.query(stream.group, queries.Sources())).sources
-        infos = [
-            build_source_info(source, state, link.error, is_mirror=is_mirror)
-            for source, state, link in zip(sources, states, links, strict=False)
-        ]
-        return {"mirror": infos[0]} if is_mirror else {"sources": infos}
+        infos = [link.build_info(states) for link in links]
+        return {"mirror": infos[0]} if links[0].origin.is_mirror else {"sources": infos}
 
-    async def _run_link(self, account: Account, stream: Stream, index: int, source: StreamSource, link: _Link) -> None:
-        retry_s = BACKOFF_MIN_S
-        with link.scope:
-            await self._enabled.wait()
-            while True:
-                try:
-                    await self._consume(account, stream, index, source, link)
-                    retry_s = BACKOFF_MIN_S
-                except ApiError as error:
-                    if link.supports_sourcing and error.err_code in _SOURCING_UNSUPPORTED:
-                        link.supports_sourcing = False
-                        continue
-                    new_identity = parse_identity_error(error)
-                    if new_identity not in ("", link.identity):
-                        link.identity = new_identity
-                        continue
-                    link.error = error.to_json()
-                    await trio.sleep(retry_s * random.uniform(*_JITTER))
-                    retry_s = min(retry_s * 2, BACKOFF_MAX_S)
-
-    async def _consume(self, account: Account, stream: Stream, index: int, source: StreamSource, link: _Link) -> None:
-        """Create the consumer on the origin and return when it must be recreated."""
-        state = await self._query_state(stream, index)
-        link.identity = identity = link.identity or state.identity
-        was_recreated = state.identity not in ("", identity)
-        request = build_consumer_request(
-            stream,
-            source,
-            last_seq=0 if was_recreated else state.seq,
-            identity=identity,
-            account=account.name,
-            domain=self._domain,
-            token=generate_token(),
-            supports_sourcing=link.supports_sourcing,
-        )
-        link.gap = trio.Event()
-        # Subscribe before sending the request: messages may arrive before the response.
-        subscriptions = [(account.number, request.config.deliver_subject, "", stream.group << GROUP_BITS | SOURCED)]
-        await self._store.execute(stream.group, commands.AttachSource(index, request.config.deliver_subject, identity))
-        self._store.subscribe(subscriptions)
-        try:
-            await self._create_consumer(account, request)
-            link.error = None
-            is_active = True
-            while is_active:
-                with trio.move_on_after(STALL_TIMEOUT_S):
-                    await link.gap.wait()
-                    await trio.sleep(GAP_DELAY_S)
-                    return
-                is_active = 0 <= (await self._query_state(stream, index)).active < STALL_TIMEOUT_NS
-        finally:
-            self._store.unsubscribe(subscriptions)
-
-    async def _query_state(self, stream: Stream, index: int) -> SourceView:
-        return (await self._store.query(stream.group, queries.Sources())).sources[index]
-
-    async def _create_consumer(self, account: Account, request: ConsumerRequest) -> None:
-        body, responses, timeout_s = request.encode(), list[bytes](), FIRST_ATTEMPT_TIMEOUT_S
-        deadline = trio.current_time() + REQUEST_TIMEOUT_S
-        while not responses and (remaining_s := deadline - trio.current_time()) > 0:
-            responses = await self._requester.request(
-                account.number, request.subject, body, headers=request.headers, timeout_s=min(timeout_s, remaining_s)
-            )
-            timeout_s *= 2
-        if not responses:
-            raise ApiError(ErrorCode.UNAVAILABLE, "no response from the origin stream")
-        if error := json.loads(responses[0]).get("error"):
-            raise ApiError(error.get("err_code", 0), error.get("description", ""), code=error.get("code", 500))
+    async def _delete_consumer(self, link: Link, remaining: Sequence[Link]) -> None:
+        """Delete a removed link's durable consumer, which would make the origin keep its messages forever."""
+        origin = link.origin
+        if not link.may_own_durable:
+            return
+        with trio.move_on_after(HANDOVER_TIMEOUT_S):
+            for successor in remaining:
+                if format_label(successor.origin.source) == format_label(origin.source):
+                    await successor.connected.wait()
+        reason = ""
+        for timeout_s in REQUEST_TIMEOUTS_S:
+            if origin.is_configured():
+                return
+            deadline = trio.current_time() + timeout_s
+            try:
+                return await origin.delete_consumer(timeout_s=timeout_s)
+            except ApiError as error:
+                reason = error.description
+                await trio.sleep_until(deadline)
+        link.warn(f"cannot delete the consumer {origin.consumer_name}, delete it on the origin: {reason!r}")

@@ -107,6 +107,10 @@ class Unpin(Command[object], frozen=True, tag="unpin"):
     group: str
 
 
+class EndPulls(Command[object], frozen=True, tag="end_pulls"):
+    """Tell the waiting pull requests of a deleted stream that their consumers are gone."""
+
+
 class SetState(Command[object], frozen=True, tag="set_state"):
     """Set a consumer's position. `state` is in backup format."""
 
@@ -115,11 +119,15 @@ class SetState(Command[object], frozen=True, tag="set_state"):
 
 
 class AttachSource(Command[object], frozen=True, tag="follow"):
-    """Accept the messages of the source with this index on the subject `deliver`."""
+    """Accept the messages of the source with this `key` on the subject `deliver`. A gap is reported under `link`."""
 
-    source: int
+    link: int
+    key: int
     deliver: str
     identity: str
+    label: str
+    after_seq: int
+    takes_acks: bool
 
 
 class EndBatch(Command[LoadResult], frozen=True, tag="end_batch"):

@@ -14,7 +14,7 @@ from services.jetstream_node.meta.state_machine import AssignmentChange, MetaSta
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.encryption import FileKeys
 from services.jetstream_node.storage.worker_client import WorkerClient
-from services.shared.engine.operations import SetRemoved
+from services.shared.engine.operations import SetFormat, SetRemoved
 from services.shared.files.atomic_write import (
     CorruptFileError,
     fsync_directory,
@@ -60,6 +60,7 @@ class MetaStore:
         self._on_change = on_change
         self._checkpoint_index = 0
         self._removed: tuple[int, ...] = ()
+        self._format = 1
         self._signals = GroupSignals()
         self.machine = MetaStateMachine()
         self._can_checkpoint = can_checkpoint
@@ -86,7 +87,7 @@ class MetaStore:
                 raise ValueError(problem)
             self._checkpoint_index = self.machine.applied
         self._store.report_checkpoint(self._checkpoint_index, self.machine.snapshot())
-        self._sync_removed_nodes()
+        self._sync_worker()
         for assignment in self.machine.assignments.values():
             self._on_change(AssignmentChange(None, assignment))
 
@@ -104,14 +105,25 @@ class MetaStore:
         if self.machine.applied == self._checkpoint_index or not self._can_checkpoint():
             return
         state = self.machine.snapshot()
+        if self._try_write(state):
+            self._checkpoint_index = self.machine.applied
+            self._store.report_checkpoint(self._checkpoint_index, state)
+
+    def _try_write(self, state: str) -> bool:
         try:
             write_checksummed(self._path, self._keys.encrypt(state))
         except OSError as error:
             if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                 raise
-            return  # the WAL keeps the entries, and the stream worker reports the full disk
-        self._checkpoint_index = self.machine.applied
-        self._store.report_checkpoint(self._checkpoint_index, state)
+            return False  # the WAL keeps the entries, and the stream worker reports the full disk
+        return True
+
+    def _record_format(self) -> None:
+        """Mark the last checkpoint with the finalized format, so that an older release refuses the store after a crash."""
+        with suppress(CorruptFileError):  # the next checkpoint replaces the file
+            stored = read_meta_state(os.path.dirname(self._path), self._keys)
+            stored.store_format = self.machine.store_format
+            self._try_write(stored.snapshot())
 
     def abandon(self, reason: str) -> None:
         """Quarantine or delete the checkpoint and write no more, because this node is leaving its meta group."""
@@ -123,17 +135,22 @@ class MetaStore:
                 os.unlink(self._path)
         fsync_directory(os.path.dirname(self._path))
 
-    def _sync_removed_nodes(self) -> None:
+    def _sync_worker(self) -> None:
         if (removed := tuple(self.machine.removed)) != self._removed:
             self._removed = removed
             self._store.operate_nowait(SetRemoved(removed))
+        if self.machine.store_format != self._format:
+            self._format = self.machine.store_format
+            self._store.operate_nowait(SetFormat(self._format))
 
     def apply(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed entry and return the stream change, if any."""
         change = self.machine.apply(index, entry)
+        if self.machine.store_format != self._format:
+            self._record_format()
         if change is not None:
             self._on_change(change)
-        self._sync_removed_nodes()
+        self._sync_worker()
         self._signals.notify(_SIGNAL_KEY)
         if self.machine.applied - self._checkpoint_index >= CHECKPOINT_ENTRIES:
             self.checkpoint()
@@ -151,7 +168,7 @@ class MetaStore:
         write_checksummed(self._path, self._keys.encrypt(state))
         self._checkpoint_index = index
         self._store.report_checkpoint(index, state)
-        self._sync_removed_nodes()
+        self._sync_worker()
         self._signals.notify(_SIGNAL_KEY)
 
     async def commit(self, entry: MetaEntry) -> AssignmentChange | None:
@@ -163,3 +180,7 @@ class MetaStore:
         """Wait until all entries up to `index` are applied. Raise ApiError on timeout."""
         if not await self._signals.wait_for(_SIGNAL_KEY, lambda: self.machine.applied >= index, timeout_s=timeout_s):
             raise ApiError(ErrorCode.UNAVAILABLE)
+
+    async def wait_for(self, condition: Callable[[], bool], *, timeout_s: float) -> None:
+        """Wait until an applied entry makes `condition` true, or until the timeout."""
+        await self._signals.wait_for(_SIGNAL_KEY, condition, timeout_s=timeout_s)

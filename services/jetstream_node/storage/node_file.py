@@ -36,6 +36,7 @@ class StoredNode(msgspec.Struct, frozen=True):
     meta_id: int | None = None
     has_data: bool = False
     format: int = STORE_FORMAT
+    guest_of: str | msgspec.UnsetType = msgspec.UNSET
 
 
 def parse_node_file(text: str) -> StoredNode:
@@ -51,7 +52,7 @@ def parse_node_file(text: str) -> StoredNode:
 class NodeFile:
     """Loads or creates `node.json`. Recoverable corruption is reported through `warn`; other read errors are raised."""
 
-    __slots__ = ("_path", "has_data", "meta_id", "node_id", "vote")
+    __slots__ = ("_path", "guest_of", "has_data", "meta_id", "node_id", "vote")
 
     def __init__(
         self, directory: str, *, name: str, clustered: bool, keys: FileKeys, warn: Callable[[str], None]
@@ -59,6 +60,8 @@ class NodeFile:
         self._path = os.path.join(directory, FILE)
         self.node_id: int
         self.meta_id = UNKNOWN
+        self.guest_of = ""
+        """The cluster whose meta group this node has joined, unless that is its own."""
         self.has_data = False
         """Whether its meta group has ever held a stream."""
         try:
@@ -74,6 +77,7 @@ class NodeFile:
         if text is not None:
             stored = parse_node_file(text)
             self.node_id, self.has_data = stored.node_id, stored.has_data
+            self.guest_of = stored.guest_of or ""
             self.vote = BootstrapVote(voted_for=stored.voted_for, group_exists=stored.group_exists)
             self.meta_id = (LEGACY if stored.group_exists else UNKNOWN) if stored.meta_id is None else stored.meta_id
             return
@@ -84,13 +88,20 @@ class NodeFile:
     def save(self, vote: BootstrapVote) -> None:
         """Set the vote and write the file durably."""
         self.vote = vote
-        stored = StoredNode(self.node_id, vote.voted_for, vote.group_exists, self.meta_id, self.has_data)
+        stored = StoredNode(
+            self.node_id,
+            vote.voted_for,
+            vote.group_exists,
+            self.meta_id,
+            self.has_data,
+            guest_of=self.guest_of or msgspec.UNSET,
+        )
         write_checksummed(self._path, msgspec.json.encode(stored).decode())
 
     def make_standalone(self, meta_id: int) -> None:
         """Give a former cluster member its own meta group ID, so that it can never override its old cluster's state."""
         if self.vote.group_exists:
-            self.meta_id = meta_id
+            self.meta_id, self.guest_of = meta_id, ""
             self.save(BootstrapVote())
 
 

@@ -8,12 +8,21 @@ from msgspec import Struct, field
 
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.fields import Call, JsonObject, Time, Uint64
+from services.jetstream_node.schema.stream_config import StreamSource
 
 T = TypeVar("T")
 
 
 class Query(Call[T], frozen=True):
     """A query on the local replica of a stream."""
+
+
+class DeadLetterBacklog(Struct, frozen=True, omit_defaults=True):
+    """The dead letters that wait for one `stream`. `error` is why they are stuck, if they are."""
+
+    stream: str
+    pending: int
+    error: str = ""
 
 
 class StreamView(Struct, frozen=True):
@@ -23,6 +32,7 @@ class StreamView(Struct, frozen=True):
     total: int = 0
     offset: int = 0
     limit: int = 0
+    dead_letters: list[DeadLetterBacklog] = []
 
 
 class ConsumerView(Struct, frozen=True, omit_defaults=True):
@@ -46,6 +56,7 @@ class ConsumerView(Struct, frozen=True, omit_defaults=True):
     reset_seq: int = 0
     held_back: str = ""
     stuck_since: str = ""
+    dead_letters: list[DeadLetterBacklog] = []
 
 
 class ConsumerViews(Struct, frozen=True):
@@ -71,10 +82,14 @@ class ConsumerBackups(Struct, frozen=True):
 class SourceView(Struct, frozen=True):
     """The progress of a mirror or source. `active` is the time since its last activity in nanoseconds, or -1."""
 
-    seq: int
-    identity: str
-    lag: int
-    active: int
+    key: Uint64 = 0
+    config: StreamSource = StreamSource()
+    seq: Uint64 = 0
+    identity: str = ""
+    lag: Uint64 = 0
+    active: int = -1
+    error: JsonObject | None = None
+    """Why the stream rejected the next message."""
 
 
 class SourceViews(Struct, frozen=True):
@@ -104,7 +119,7 @@ class Message(Query[JsonObject], frozen=True, tag="message"):
     batch: int = 0
     max_bytes: int = 0
     start_time: Time = ""
-    multi_last: dict[str, str] = field(default_factory=dict)
+    multi_last: list[str] = field(default_factory=list)
     up_to_seq: Uint64 = 0
     up_to_time: Time = ""
     no_hdr: bool = False
@@ -126,6 +141,9 @@ class ConsumerStates(Query[ConsumerBackups], frozen=True, tag="states"):
 
 class Sources(Query[SourceViews], frozen=True, tag="copies"):
     """Get the progress of the mirror or of each source."""
+
+    name: str = ""
+    """Limits the result to the origins of this name."""
 
 
 class FollowerProgress(Struct, frozen=True):

@@ -19,8 +19,9 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.commands import Command
 from services.jetstream_node.storage.queries import Query, RaftStatus
 from services.jetstream_node.streams.advisories import Notification
+from services.jetstream_node.streams.dead_letter_subjects import DeadLetterSubjects
 from services.jetstream_node.streams.staging import engine_config
-from services.jetstream_node.streams.subjects import Subscription
+from services.jetstream_node.streams.subjects import Subscription, short_hash
 from services.shared.engine.operations import Incident, Operation
 from services.shared.engine.stream_events import (
     ArchiveChunk,
@@ -93,12 +94,16 @@ class WorkerClient:
         account_id_of: Callable[[str], int],
         domain: str,
         payload_bytes_max: int,
+        dead_letters: DeadLetterSubjects,
         log: Logger,
+        qualified_acks: bool = False,
     ) -> None:
+        self._qualified_acks = qualified_acks
         self._worker = worker
         self._account_id_of = account_id_of
         self._domain = domain
         self._payload_bytes_max = payload_bytes_max
+        self._dead_letters = dead_letters
         self._log = log
         self.incarnation = random.getrandbits(53)
         """Random ID of this run of the process."""
@@ -189,7 +194,9 @@ class WorkerClient:
             group=assignment.group,
             origin=self.incarnation,
             domain=self._domain,
-            ack_account="",
+            system_account=self._dead_letters.system,
+            dead_letter_prefix=self._dead_letters.prefix(assignment.account),
+            ack_account=short_hash(assignment.account) if self._qualified_acks else "",
             seed=random.getrandbits(63),
             payload_bytes_max=self._payload_bytes_max,
         )

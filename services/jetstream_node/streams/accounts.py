@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from services.jetstream_node.streams.registry import Account
+from services.jetstream_node.streams.validation import REPLICAS_MAX
 from services.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
 from services.shared.config.options.node import Options
 from services.shared.engine.streams import StreamWorker
@@ -26,3 +27,7 @@ def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> N
     for account in accounts:
         if (limits := account.limits) is not None:
             worker.set_limits(account.number, memory_bytes=limits.max_memory_bytes, file_bytes=limits.max_file_bytes)
+            for tier in range(1, REPLICAS_MAX + 1):
+                allowed = account.limits_for(tier)
+                memory_bytes, file_bytes = (allowed.max_memory_bytes, allowed.max_file_bytes) if allowed else (0, 0)
+                worker.set_limits(account.number, memory_bytes=memory_bytes, file_bytes=file_bytes, tier=tier)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from msgspec import Struct, field
+from msgspec import Struct, field, to_builtins
 
 from services.jetstream_node.streams.subjects import short_hash
 from services.shared.wire.json_text import encode_json
@@ -21,6 +21,7 @@ class Notification(Struct, frozen=True):
     kind: str = field(name="what")
     consumer: str = ""
     source: int = 0
+    target: str = ""
     consumer_seq: int = 0
     stream_seq: int = 0
     deliveries: int = 0
@@ -30,6 +31,28 @@ class Notification(Struct, frozen=True):
     pinned_id: str = ""
     batch: str = ""
     pause_until: str = ""
+
+
+class ClientInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The client of an API request. Behind an import, `acc` is its own account and `svc` the exporting one."""
+
+    start: str = ""
+    host: str = ""
+    id: int = 0
+    acc: str
+    svc: str = ""
+    user: str = ""
+    name: str = ""
+    lang: str = ""
+    ver: str = ""
+    rtt: int = 0
+    server: str = ""
+    cluster: str = ""
+    issuer_key: str = ""
+    name_tag: str = ""
+    tags: tuple[str, ...] = ()
+    kind: str = ""
+    client_type: str = ""
 
 
 class Advisory(Struct, frozen=True, kw_only=True):
@@ -111,12 +134,12 @@ def _list_peers(cluster: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     return sorted(peers, key=lambda member: str(member["name"]))
 
 
-def backup_event(event: str, account: str, stream: str, **payload: Any) -> Advisory:
+def backup_event(event: str, client: ClientInfo, stream: str, **payload: Any) -> Advisory:
     """Build the advisory for the start (`_CREATE`) or end (`_COMPLETE`) of a `SNAPSHOT` or `RESTORE`."""
     return Advisory(
         subject=f"{_PREFIX}.STREAM.{event}.{stream}",
         kind=event.lower(),
-        payload={"stream": stream, "client": {"acc": account}, **payload},
+        payload={"stream": stream, "client": to_builtins(client), **payload},
     )
 
 
@@ -144,7 +167,7 @@ def consumer_pause(stream: str, consumer: str, *, paused: bool, pause_until: str
     )
 
 
-def audit(*, server: str, account: str, subject: str, request: bytes, response: bytes) -> Advisory:
+def audit(*, server: str, client: ClientInfo, subject: str, request: bytes, response: bytes) -> Advisory:
     """Build the audit advisory for an API request and its response."""
     request_field = {"request": request.decode(errors="replace")} if request else {}
     return Advisory(
@@ -152,7 +175,7 @@ def audit(*, server: str, account: str, subject: str, request: bytes, response: 
         kind="api_audit",
         payload={
             "server": server,
-            "client": {"acc": account},
+            "client": to_builtins(client),
             "subject": subject,
             **request_field,
             "response": response.decode(errors="replace"),
@@ -178,12 +201,8 @@ def from_notification(account: str, stream: str, notification: Notification) -> 
         return Advisory(
             subject=f"{_PREFIX}.STREAM.BATCH_ABANDONED.{stream}",
             kind="stream_batch_abandoned",
-            payload={
-                "account": account,
-                "stream": stream,
-                "batch": notification.batch,
-                "reason": notification.reason,
-            },
+            payload={"stream": stream, "batch": notification.batch, "reason": notification.reason},
+            account=account,
         )
     origin = {"stream": stream, "consumer": consumer}
     if event_type == "acknowledged":

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -20,31 +20,65 @@ class Capacity:
         self._settings = settings
 
     def check_stream(self, account: Account, config: StreamConfig, *, replacing: Stream | None = None) -> None:
-        """Raise ApiError if the stream would exceed a count or storage limit."""
-        limits = account.limits or AccountJetStream()
-        storage, max_bytes = config.storage, config.max_bytes
-        if replacing is None and 0 <= limits.max_streams <= len(account.streams):
+        """Raise ApiError if the stream would exceed a count limit, or if its `max_bytes` cannot be reserved."""
+        self.check_counts(account, config, replacing=replacing)
+        # A new stream without `max_bytes` needs some unreserved space.
+        self._check_bytes(account, config, 1 if config.max_bytes < 0 and replacing is None else config.max_bytes)
+
+    def check_counts(self, account: Account, config: StreamConfig, *, replacing: Stream | None) -> None:
+        """Raise ApiError if the stream or its `max_consumers` would exceed the account's limits."""
+        limits = _require_limits(account, config)
+        is_counted = replacing is not None and (
+            not account.is_tiered or replacing.config.num_replicas == (config.num_replicas or 1)
+        )
+        if not is_counted and 0 < limits.max_streams <= len(account.tier_streams(config.num_replicas)):
             raise ApiError(ErrorCode.MAX_STREAMS_REACHED)
-        if limits.max_bytes_required and max_bytes <= 0:
-            raise ApiError(ErrorCode.MAX_BYTES_REQUIRED)
-        in_memory = storage == "memory"
-        stream_limit = limits.memory_max_stream_bytes if in_memory else limits.file_max_stream_bytes
-        if stream_limit > 0 and not 0 < max_bytes <= stream_limit:
-            raise ApiError(ErrorCode.MAX_BYTES_OVER_LIMIT)
-        extra_bytes = _reserved_bytes(config) - (_reserved_bytes(replacing.config) if replacing is not None else 0)
-        if extra_bytes <= 0:
-            return
+        if 0 < limits.max_consumers < config.max_consumers:
+            raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
+
+    def check_restore(self, account: Account, config: StreamConfig, size: int, used: Mapping[int, int]) -> None:
+        """Raise ApiError unless `size` bytes fit beside the other streams. `used` has their stored bytes by group."""
+        self._check_bytes(account, config, size)
+        self._check_bytes(account, config, size, used)
+
+    def competing_groups(self, account: Account) -> list[int]:
+        """Return the groups of the streams that share a storage limit with this account's streams."""
+        if self._settings.standalone:
+            return [stream.group for other in self._accounts for stream in other.streams.values()]
+        limits = account.limits or AccountJetStream()
+        is_limited = account.is_tiered or max(limits.max_memory_bytes, limits.max_file_bytes) >= 0
+        return [stream.group for stream in account.streams.values()] if is_limited else []
+
+    def _check_bytes(
+        self, account: Account, config: StreamConfig, size: int, used: Mapping[int, int] | None = None
+    ) -> None:
+        """Check `size` against what the other streams have `used`, or by default against their reservations."""
+        limits, own = _require_limits(account, config), account.streams.get(config.name)
+
+        def taken(stream: Stream) -> int:
+            other = stream.assignment.config
+            if stream is own or other.storage != config.storage:
+                return 0
+            return max(other.max_bytes, 0) if used is None else used.get(stream.group, 0)
+
+        in_memory = config.storage == "memory"
+        code = ErrorCode.INSUFFICIENT_MEMORY if in_memory else ErrorCode.INSUFFICIENT_STORAGE
         account_limit = limits.max_memory_bytes if in_memory else limits.max_file_bytes
-        server_limit = self._settings.memory_bytes if in_memory else self._settings.file_bytes
-        reserved = sum(other.reserved_bytes(storage) for other in self._accounts)
-        exceeds_server_limit = self._settings.standalone and server_limit < reserved + extra_bytes
-        if 0 <= account_limit < account.reserved_bytes(storage) + extra_bytes or exceeds_server_limit:
-            raise ApiError(ErrorCode.INSUFFICIENT_MEMORY if in_memory else ErrorCode.INSUFFICIENT_STORAGE)
+        if account_limit >= 0:
+            others = account.tier_streams(config.num_replicas)
+            total = sum(account.charged_bytes(stream.config, taken(stream)) for stream in others)
+            if total + account.charged_bytes(config, size) > account_limit:
+                raise ApiError(code)
+        # The default server limit follows the free space, so it can fall below the existing reservations.
+        if self._settings.standalone and size > (max(own.config.max_bytes, 0) if own and used is None else 0):
+            total = sum(taken(stream) for other in self._accounts for stream in other.streams.values())
+            if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
+                raise ApiError(code)
 
     def check_consumer(self, account: Account, stream: Stream, name: str) -> None:
         """Raise ApiError if the stream has reached its consumer limit."""
         stream_limit = stream.config.max_consumers
-        account_limit = account.limits.max_consumers if account.limits is not None else -1
+        account_limit = _require_limits(account, stream.config).max_consumers
         max_consumers = next(
             (
                 limit
@@ -55,12 +89,17 @@ class Capacity:
         )
         if not max_consumers or len(stream.consumers) + len(stream.pending_consumers) < max_consumers:
             return
-        # Direct consumers of mirrors and sources do not count. Scan only near the limit, as there may be thousands of
+        # The consumers of mirrors and sources do not count. Scan only near the limit, as there may be thousands of
         # consumers.
-        if sum(not config.direct for config in stream.other_consumer_configs(name)) >= max_consumers:
+        if (
+            sum(not (config.direct or config.sourcing) for config in stream.other_consumer_configs(name))
+            >= max_consumers
+        ):
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
 
 
-def _reserved_bytes(config: StreamConfig) -> int:
-    """Return `max_bytes` times the replica count, or 0 for an unlimited stream."""
-    return max(config.max_bytes, 0) * config.num_replicas
+def _require_limits(account: Account, config: StreamConfig) -> AccountJetStream:
+    limits = account.limits_for(config.num_replicas)
+    if limits is None:
+        raise ApiError(ErrorCode.NO_APPLICABLE_LIMITS)
+    return limits

@@ -83,13 +83,29 @@ class Account:
         self.errors = 0
 
     def overlap_candidates(self, config: StreamConfig) -> list[StreamConfig]:
-        """Return the configurations of the streams whose subjects may overlap with those in `config`."""
-        return [self.streams[name].config for name in self.subjects.candidates(config.subjects)]
+        """Return the configurations of the other streams whose subjects may overlap with those in `config`."""
+        return [self.streams[name].config for name in self.subjects.candidates(config.subjects) - {config.name}]
 
-    def reserved_bytes(self, storage: str) -> int:
-        """Return the sum of `max_bytes` over all replicas of the streams with this storage type."""
-        configs = [stream.config for stream in self.streams.values() if stream.config.storage == storage]
-        return sum(max(config.max_bytes, 0) * config.num_replicas for config in configs)
+    @property
+    def is_tiered(self) -> bool:
+        """Whether the account has separate limits for each replica count."""
+        return self.limits is not None and bool(self.limits.tiers)
+
+    def limits_for(self, replicas: int) -> AccountJetStream | None:
+        """Return the limits for streams with this replica count, or None if the account may not have any."""
+        if self.limits is None or not self.limits.tiers:
+            return self.limits
+        return next((tier.limits for tier in self.limits.tiers if tier.replicas == (replicas or 1)), None)
+
+    def tier_streams(self, replicas: int) -> list[Stream]:
+        """Return the streams that count against `limits_for(replicas)`."""
+        if not self.is_tiered:
+            return list(self.streams.values())
+        return [stream for stream in self.streams.values() if stream.config.num_replicas == (replicas or 1)]
+
+    def charged_bytes(self, config: StreamConfig, size: int) -> int:
+        """Return what `size` bytes in a stream count against the limits. A tier's limit is per replica."""
+        return max(size, 0) * (1 if self.is_tiered else max(config.num_replicas, 1))
 
 
 class Registry:

@@ -18,6 +18,7 @@ class NodeSettings:
         self._options = options.jetstream
         self._default_memory_bytes = memory_bytes
         self._default_file_bytes = file_bytes
+        self.auto_finalize: Final = options.fleet.auto_finalize
         self.name: Final = name
         self.directory: Final = directory
         self.domain: Final = options.jetstream.domain

@@ -1,130 +1,186 @@
-"""Validation of mirror and source configurations."""
+"""Validation of mirror and source configurations. The order of the checks decides which error a client sees."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from msgspec import Struct
+from msgspec.structs import replace
 
 from services.jetstream_node.schema.config import is_valid_name
-from services.jetstream_node.schema.encoding import to_json
-from services.jetstream_node.schema.errors import ApiError, invalid_stream, unsupported
-from services.jetstream_node.schema.stream_config import (
-    ExternalStream,
-    StreamConfig,
-    StreamConsumerSource,
-    StreamSource,
-)
-from services.jetstream_node.streams.subjects import API_PREFIX
+from services.jetstream_node.schema.errors import ApiError, invalid_stream
+from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource, SubjectTransformConfig
+from services.jetstream_node.streams.overlap import find_first_pair, find_overlaps
+from services.jetstream_node.streams.registry import Stream
+from services.jetstream_node.streams.source_cycles import has_cycle
+from services.jetstream_node.streams.sources import canonicalize, format_label, keep_encoding, list_sources
+from services.jetstream_node.streams.subjects import API_PREFIX, SUBJECT_BYTES_MAX, is_too_long
 from services.shared.subjects.tokens import has_wildcard, is_valid_subject, overlap
 from services.shared.subjects.transform import find_transform_error
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.quote import quote
 
-
-class _ErrorCodes(Struct, frozen=True, kw_only=True):
-    """Mirrors and sources report the same problems with different error codes."""
-
-    name: ErrorCode
-    filter_and_transforms: ErrorCode
-    filter: ErrorCode
-    overlap: ErrorCode
-    destination: ErrorCode
-
-
-_MIRROR: Final = _ErrorCodes(
-    name=ErrorCode.MIRROR_NAME_INVALID,
-    filter_and_transforms=ErrorCode.MIRROR_FILTER_AND_TRANSFORMS,
-    filter=ErrorCode.MIRROR_FILTER_INVALID,
-    overlap=ErrorCode.MIRROR_FILTERS_OVERLAP,
-    destination=ErrorCode.MIRROR_DESTINATION_INVALID,
-)
-_SOURCE: Final = _ErrorCodes(
-    name=ErrorCode.SOURCE_NAME_INVALID,
-    filter_and_transforms=ErrorCode.SOURCE_FILTER_AND_TRANSFORMS,
-    filter=ErrorCode.SOURCE_FILTER_INVALID,
-    overlap=ErrorCode.SOURCE_FILTERS_OVERLAP,
-    destination=ErrorCode.SOURCE_DESTINATION_INVALID,
-)
 _FORBIDDEN_IN_MIRRORS: Final = (
+    ("first_seq", ErrorCode.MIRROR_WITH_FIRST_SEQ),
     ("subjects", ErrorCode.MIRROR_WITH_SUBJECTS),
     ("sources", ErrorCode.MIRROR_WITH_SOURCES),
-    ("first_seq", ErrorCode.MIRROR_WITH_FIRST_SEQ),
     ("allow_msg_counter", ErrorCode.MIRROR_WITH_COUNTERS),
     ("allow_atomic", ErrorCode.MIRROR_WITH_ATOMIC),
     ("allow_batched", ErrorCode.MIRROR_WITH_BATCH),
+    ("allow_msg_schedules", ErrorCode.MIRROR_WITH_SCHEDULES),
 )
 
 
 def check_sources(config: StreamConfig) -> None:
-    """Raise ApiError if the stream's mirror or sources are invalid."""
-    mirror, sources = config.mirror, config.sources
-    if mirror is not None:
-        for key, err_code in _FORBIDDEN_IN_MIRRORS:
-            if getattr(config, key):
-                raise ApiError(err_code)
-        if config.subject_delete_marker_ttl:
-            raise invalid_stream("subject delete markers forbidden on mirrors")
-        _check_source(mirror, config, _MIRROR)
-    elif config.mirror_direct:
-        raise invalid_stream("stream has no mirror but does have mirror direct")
-    seen = []
-    for source in sources:
-        _check_source(source, config, _SOURCE)
-        signature = {key: value for key, value in to_json(source).items() if not key.startswith("opt_start")}
-        if signature in seen:
-            raise ApiError(ErrorCode.SOURCE_DUPLICATE)
-        seen.append(signature)
+    """Raise ApiError if the stream's mirror or sources are invalid, regardless of other streams."""
+    if config.mirror is not None:
+        _check_mirror(config.mirror, config)
+    if config.sources and config.allow_msg_schedules:
+        raise ApiError(ErrorCode.SOURCE_WITH_SCHEDULES)
+    _check_source_list(config.sources)
+    prefixes = [source.external.deliver for source in list_sources(config) if source.external.deliver]
+    groups = find_overlaps([f"{prefix}.S.*" for prefix in prefixes], config.subjects)
+    conflicts = {index for group in groups for index in group.left}
+    for index, prefix in enumerate(prefixes):
+        _check_deliver_prefix(prefix, config.subjects if index in conflicts else ())
+    for source in list_sources(config):
+        _check_api_prefix(source.external.api)
+    _check_cycle(config, lambda name: None)
 
 
-def _check_source(source: StreamSource, config: StreamConfig, errors: _ErrorCodes) -> None:
-    name, subject, transforms = source.name, source.filter_subject, source.subject_transforms
-    if not name or not is_valid_name(name):
-        raise ApiError(errors.name)
-    if name == config.name and not source.is_external:
-        raise invalid_stream("detected cycle")
-    if source.consumer != StreamConsumerSource():
-        raise unsupported("sourcing from an existing consumer")
-    if subject and transforms:
-        raise ApiError(errors.filter_and_transforms)
-    filters = [subject] if subject else [transform.src or ">" for transform in transforms]
-    for index, filter_subject in enumerate(filters):
-        if not is_valid_subject(filter_subject):
-            raise ApiError(errors.filter, _format_transform_error(errors, f"source: invalid subject {filter_subject}"))
-        if any(overlap(filter_subject, earlier) for earlier in filters[:index]):
-            raise ApiError(errors.overlap)
-    for transform in transforms:
-        destination = transform.dest
-        error = destination and find_transform_error(source=transform.src or ">", destination=destination)
-        if error:
-            raise ApiError(errors.destination, _format_transform_error(errors, error))
-    _check_external(source.external, config)
+def check_origins(config: StreamConfig, streams: Mapping[str, Stream]) -> None:
+    """Run the last checks before a stream is assigned. A concurrent request may have closed a ring by now."""
+    for source in list_sources(config):
+        if source.filter_subject and not is_valid_subject(source.filter_subject):
+            kind = "mirror" if config.mirror else "source:"
+            raise ApiError(
+                ErrorCode.STREAM_CREATE_FAILED,
+                f"subject filter '{source.filter_subject}' for the {kind} invalid subject",
+            )
+    _check_against_streams(config, streams)
 
 
-def _format_transform_error(errors: _ErrorCodes, text: str) -> str:
-    kind = "mirror" if errors is _MIRROR else "source"
-    return f"{kind} transform{'' if text.startswith('source:') else ':'} {text}"
+def _check_against_streams(config: StreamConfig, streams: Mapping[str, Stream]) -> None:
+    for source in list_sources(config):
+        origin = None if source.is_external else streams.get(source.name)
+        if origin is not None and 0 < config.max_msg_size < origin.config.max_msg_size:
+            raise ApiError(ErrorCode.MIRROR_MAX_MSG_SIZE if config.mirror else ErrorCode.SOURCE_MAX_MSG_SIZE)
+    _check_cycle(config, lambda name: streams[name].config if name in streams else None)
 
 
-def _check_external(external: ExternalStream, config: StreamConfig) -> None:
-    api, deliver = external.api, external.deliver
-    if api and overlap(f"{api}.>", f"{API_PREFIX}>"):
-        raise ApiError(
-            ErrorCode.EXTERNAL_API_OVERLAP, f"stream external api prefix {api} must not overlap with {API_PREFIX}>"
-        )
-    if deliver and has_wildcard(deliver):
-        raise ApiError(
-            ErrorCode.EXTERNAL_DELIVER_WILDCARDS,
-            f"stream external delivery prefix {deliver} must not contain wildcards",
-        )
-    conflict = next((subject for subject in config.subjects if deliver and overlap(f"{deliver}.>", subject)), None)
-    if conflict is not None:
-        raise ApiError(
-            ErrorCode.EXTERNAL_DELIVER_OVERLAP,
-            f"stream external delivery prefix {deliver} overlaps with stream subject {conflict}",
-        )
+def resolve_origins(config: StreamConfig, streams: Mapping[str, Stream], *, pedantic: bool) -> StreamConfig:
+    """Check against the account's other `streams`, inherit `mirror_direct` and return the stored form."""
+    _check_against_streams(config, streams)
+    stored = list_sources(streams[config.name].config) if config.name in streams else []
+    mirror = config.mirror
+    if mirror is None:
+        return replace(config, sources=keep_encoding(config.sources, stored))
+    if not mirror.is_external and (origin := streams.get(mirror.name)):
+        if pedantic and config.mirror_direct != origin.config.allow_direct:
+            raise ApiError(
+                ErrorCode.PEDANTIC, "pedantic mode: origin stream has direct get set, mirror has it disabled"
+            )
+        config = replace(config, mirror_direct=origin.config.allow_direct)
+    return replace(config, mirror=keep_encoding([mirror], stored)[0])
 
 
 def check_mirror_update(old: StreamConfig, new: StreamConfig) -> None:
     """Reject a change to the mirror configuration. Removing it, which promotes the stream, is allowed."""
-    if new.mirror is not None and new.mirror != old.mirror:
+    if new.mirror is not None and (old.mirror is None or canonicalize(new.mirror) != canonicalize(old.mirror)):
         raise ApiError(ErrorCode.MIRROR_NOT_UPDATABLE)
+
+
+def _check_mirror(mirror: StreamSource, config: StreamConfig) -> None:
+    for key, err_code in _FORBIDDEN_IN_MIRRORS:
+        if getattr(config, key):
+            raise ApiError(err_code)
+    if _has_invalid_consumer(mirror):
+        raise ApiError(ErrorCode.MIRROR_CONSUMER_INVALID)
+    if mirror.filter_subject and mirror.subject_transforms:
+        raise ApiError(ErrorCode.MIRROR_FILTER_AND_TRANSFORMS)
+    if config.subject_delete_marker_ttl > 0:
+        raise invalid_stream("subject delete markers forbidden on mirrors")
+    pair = find_first_pair([transform.src or ">" for transform in mirror.subject_transforms])
+    for index, transform in enumerate(mirror.subject_transforms):
+        _check_transform(transform, is_mirror=True)
+        if pair is not None and pair.earlier == index:
+            raise ApiError(ErrorCode.MIRROR_FILTERS_OVERLAP)
+    if not mirror.name or not is_valid_name(mirror.name):
+        raise ApiError(ErrorCode.MIRROR_NAME_INVALID)
+
+
+def _check_source_list(sources: Iterable[StreamSource]) -> None:
+    signatures, consumers = set[str](), set[str]()
+    for source in sources:
+        if not source.name or not is_valid_name(source.name):
+            raise ApiError(ErrorCode.SOURCE_NAME_INVALID)
+        label = format_label(source)
+        transforms = source.subject_transforms or [SubjectTransformConfig(src=source.filter_subject)]
+        signature = " ".join([label, *(f"{each.src or '>'} {each.dest or '>'}" for each in transforms)])
+        if signature in signatures:
+            raise ApiError(ErrorCode.SOURCE_DUPLICATE)
+        signatures.add(signature)
+        if source.filter_subject and source.subject_transforms:
+            raise ApiError(ErrorCode.SOURCE_FILTER_AND_TRANSFORMS)
+        for transform in source.subject_transforms:
+            _check_transform(transform, is_mirror=False)
+        if find_first_pair([transform.src or ">" for transform in transforms], covering=True) is not None:
+            raise ApiError(ErrorCode.SOURCE_FILTERS_OVERLAP)
+        if _has_invalid_consumer(source):
+            raise ApiError(ErrorCode.SOURCE_CONSUMER_INVALID)
+        if source.consumer.name:
+            if label in consumers:
+                raise ApiError(ErrorCode.SOURCE_CONSUMER_DUPLICATE)
+            consumers.add(label)
+
+
+def _has_invalid_consumer(source: StreamSource) -> bool:
+    """An existing consumer has its own start position and filter, so the source must set neither."""
+    if "consumer" not in source.given_keys:
+        return False
+    name, deliver = source.consumer.name, source.consumer.deliver_subject
+    has_options = source.opt_start_seq or source.opt_start_time or source.filter_subject
+    return bool(has_options) or not (name and is_valid_name(name) and _is_literal(deliver))
+
+
+def _is_literal(subject: str) -> bool:
+    return is_valid_subject(subject) and not has_wildcard(subject) and not is_too_long(subject)
+
+
+def _check_transform(transform: SubjectTransformConfig, *, is_mirror: bool) -> None:
+    kind = "mirror" if is_mirror else "source"
+    if is_too_long(transform.src) or is_too_long(transform.dest):
+        raise invalid_stream(f"subject is longer than {SUBJECT_BYTES_MAX} bytes")
+    if transform.src and not is_valid_subject(transform.src):
+        err_code = ErrorCode.MIRROR_FILTER_INVALID if is_mirror else ErrorCode.SOURCE_FILTER_INVALID
+        raise ApiError(err_code, f"{kind} transform source: invalid subject {transform.src}")
+    if error := transform.dest and find_transform_error(source=transform.src or ">", destination=transform.dest):
+        err_code = ErrorCode.MIRROR_DESTINATION_INVALID if is_mirror else ErrorCode.SOURCE_DESTINATION_INVALID
+        raise ApiError(err_code, f"{kind} transform: {error}")
+
+
+def _check_deliver_prefix(prefix: str, subjects: Iterable[str]) -> None:
+    if not _is_literal(prefix):
+        raise ApiError(
+            ErrorCode.EXTERNAL_DELIVER_WILDCARDS, f"stream external delivery prefix {prefix} must not contain wildcards"
+        )
+    for subject in subjects:
+        if overlap(f"{prefix}.S.*", subject):
+            raise ApiError(
+                ErrorCode.EXTERNAL_DELIVER_OVERLAP,
+                f"stream external delivery prefix {prefix} overlaps with stream subject {subject}",
+            )
+
+
+def _check_api_prefix(prefix: str) -> None:
+    if prefix and not _is_literal(prefix):
+        raise invalid_stream(f"stream external api prefix {quote(prefix)} must be a valid subject without wildcards")
+    if f"{prefix}." == API_PREFIX:
+        raise ApiError(
+            ErrorCode.EXTERNAL_API_OVERLAP, f"stream external api prefix {prefix} must not overlap with {prefix}"
+        )
+
+
+def _check_cycle(config: StreamConfig, find_config: Callable[[str], StreamConfig | None]) -> None:
+    if has_cycle(config, find_config):
+        raise invalid_stream("detected cycle")

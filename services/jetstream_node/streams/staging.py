@@ -28,5 +28,11 @@ def engine_config(config: StreamConfig) -> StreamConfig:
     if not is_staged(config):
         return config
     return replace(
-        config, retention="limits", max_msgs=-1, max_bytes=-1, max_msgs_per_subject=-1, subject_delete_marker_ttl=0
+        config,
+        retention="limits",
+        max_msgs=-1,
+        max_bytes=-1,
+        max_msgs_per_subject=-1,
+        subject_delete_marker_ttl=0,
+        allow_msg_schedules=False,
     )

@@ -44,9 +44,8 @@ class SubjectIndex:
 
     def candidates(self, subjects: Iterable[str]) -> set[str]:
         """Return the names of the streams that may overlap with any of these subjects."""
-        matches: set[str] = set()
-        for prefixes in map(_prefixes, subjects):
-            matches.update(
-                self._descendants.get(prefixes[-1], ()), *(self._exact.get(prefix, ()) for prefix in prefixes)
-            )
-        return matches
+        paths = list(map(_prefixes, subjects))
+        return set[str]().union(
+            *(self._descendants.get(prefix, ()) for prefix in {path[-1] for path in paths}),
+            *(self._exact.get(prefix, ()) for prefix in {prefix for path in paths for prefix in path}),
+        )

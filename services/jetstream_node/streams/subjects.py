@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.jetstream_node.streams.staging import is_staged
-from services.shared.engine.streams import ACK, DIRECT_GET, FLOW, GROUP_BITS, PUBLISH, PULL
+from services.shared.engine.streams import ACK, FLOW, GROUP_BITS, PUBLISH, PULL
 
 API_PREFIX: Final = "$JS.API."
 _ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -36,17 +36,13 @@ def api_prefixes(domain: str) -> tuple[str, ...]:
     return (API_PREFIX, f"$JS.{domain}.API.") if domain else (API_PREFIX,)
 
 
-def iter_stream_subscriptions(account: Account, stream: Stream, *, domain: str) -> Iterator[Subscription]:
-    """Yield a stream's publish and direct get subscriptions."""
+def iter_stream_subscriptions(account: Account, stream: Stream) -> Iterator[Subscription]:
+    """Yield a stream's publish subscriptions."""
     if is_staged(stream.config):
         return
     tag = stream.group << GROUP_BITS
     for subject in stream.config.subjects:
         yield account.number, subject, "", tag | PUBLISH
-    if stream.config.allow_direct:
-        for prefix in api_prefixes(domain):
-            yield account.number, f"{prefix}DIRECT.GET.{stream.name}", "_sys_", tag | DIRECT_GET
-            yield account.number, f"{prefix}DIRECT.GET.{stream.name}.>", "_sys_", tag | DIRECT_GET
 
 
 def iter_consumer_subscriptions(
@@ -62,3 +58,4 @@ def iter_consumer_subscriptions(
         yield account.number, f"$JS.ACK.{domain or '_'}.{short_hash(account.name)}.{name}.>", "", tag | ACK
     if consumer.config.flow_control:
         yield account.number, f"$JS.FC.{name}.>", "", tag | FLOW
+        yield account.number, f"$JS.FC.{domain or '_'}.{short_hash(account.name)}.{name}.*", "", tag | FLOW

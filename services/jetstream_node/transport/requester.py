@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final, TypeAlias
 
 import trio
@@ -27,17 +28,26 @@ OutboundMessage: TypeAlias = tuple[int, bytes, bytes, int, bytes]
 class Requester:
     """Sends requests through `publish` and collects their responses."""
 
-    def __init__(self, store: StreamStore, *, publish: Callable[[Sequence[OutboundMessage]], None]) -> None:
+    def __init__(
+        self, store: StreamStore, *, publish: Callable[[Sequence[OutboundMessage]], None], use_scopes: bool = False
+    ) -> None:
+        self._use_scopes = use_scopes
         self._store = store
         self._publish = publish
-        self._pending: dict[str, trio.MemorySendChannel[bytes]] = {}
+        self._pending: dict[str, trio.MemorySendChannel[Delivery]] = {}
         self._inboxes: set[tuple[int, str]] = set()
 
     def on_message(self, event: Delivery) -> None:
         """Pass the response in a delivery to the pending request."""
         channel = self._pending.get(event.subject.decode(errors="replace"))
         if channel is not None:
-            channel.send_nowait(event.payload)
+            channel.send_nowait(event)
+
+    def open_inbox(self, account: int, inbox_prefix: str) -> None:
+        """Subscribe to the responses under a prefix."""
+        if (account, inbox_prefix) not in self._inboxes:
+            self._inboxes.add((account, inbox_prefix))
+            self._store.subscribe([(account, f"{inbox_prefix}*", "", RESPONSE_TAG)])
 
     async def request(
         self,
@@ -55,24 +65,48 @@ class Requester:
 
         Stop early on timeout, or when `expect_more` returns false.
         """
-        if (account, inbox_prefix) not in self._inboxes:
-            self._inboxes.add((account, inbox_prefix))
-            self._store.subscribe([(account, f"{inbox_prefix}*", "", RESPONSE_TAG)])
-        reply = inbox_prefix + generate_token()
-        sender, receiver = trio.open_memory_channel[bytes](float("inf"))
-        self._pending[reply] = sender
         responses: list[bytes] = []
+        with self._send(account, subject, headers, body, inbox_prefix) as receiver, trio.move_on_after(timeout_s):
+            while len(responses) < count:
+                with trio.move_on_after(LIVENESS_CHECK_S) as scope:
+                    responses.append((await receiver.receive()).payload)
+                if scope.cancelled_caught and not expect_more(responses):
+                    break
+        return responses
+
+    async def request_message(
+        self, account: int, subject: str, body: bytes, *, headers: bytes, timeout_s: float, inbox_scope: str
+    ) -> Delivery | None:
+        """Send a request and return the first response with its headers, or None on timeout.
+
+        With `use_scopes`, the reply subject contains `inbox_scope`.
+        """
+        with (
+            self._send(account, subject, headers, body, _INBOX_PREFIX, inbox_scope) as receiver,
+            trio.move_on_after(timeout_s),
+        ):
+            return await receiver.receive()
+        return None
+
+    @contextmanager
+    def _send(
+        self, account: int, subject: str, headers: bytes, body: bytes, inbox_prefix: str, inbox_scope: str = ""
+    ) -> Iterator[trio.MemoryReceiveChannel[Delivery]]:
+        reply, temporary = inbox_prefix + generate_token(), []
+        if self._use_scopes and inbox_scope:
+            reply = f"{inbox_prefix}{inbox_scope}.{generate_token()}"
+            temporary = [(account, reply, "", RESPONSE_TAG)]
+            self._store.subscribe(temporary)
+        else:
+            self.open_inbox(account, inbox_prefix)
+        self._pending[reply], receiver = trio.open_memory_channel[Delivery](float("inf"))
         try:
             self._publish([(account, subject.encode(), reply.encode(), len(headers), headers + body)])
-            with trio.move_on_after(timeout_s):
-                while len(responses) < count:
-                    with trio.move_on_after(LIVENESS_CHECK_S) as scope:
-                        responses.append(await receiver.receive())
-                    if scope.cancelled_caught and not expect_more(responses):
-                        break
+            yield receiver
         finally:
             del self._pending[reply]
-        return responses
+            if temporary:
+                self._store.unsubscribe(temporary)
 
 
 def generate_token(length: int = _TOKEN_CHARS) -> str:

@@ -35,6 +35,10 @@ def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
         yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
     elections = [(NO_LABELS, report.elections)]
     yield build_metric("counter", "natsfleet_jetstream_elections_total", "Raft elections won by this node.", elections)
+    stale = [({"reason": "no-leader"}, report.reads.no_leader), ({"reason": "mirror"}, report.reads.mirror)]
+    yield build_metric("counter", "natsfleet_jetstream_stale_reads_total", "Possibly stale direct gets.", stale)
+    refused = [(NO_LABELS, report.reads.refused)]
+    yield build_metric("counter", "natsfleet_jetstream_refused_reads_total", "Refused direct gets.", refused)
     for meta in report.groups[:1]:
         nodes = [({"node": name}, name in report.reachable) for name in meta.peers]
         yield build_metric("gauge", "natsfleet_jetstream_node_up", "1 if heartbeats from the node are arriving.", nodes)

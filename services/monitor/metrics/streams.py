@@ -120,6 +120,15 @@ def _collect_streams(streams: Sequence[LabelledView]) -> Iterator[Metric]:
     for name, help_text, key in _STREAM_METRICS:
         rows = [(labels, stream["state"].get(key, 0)) for labels, stream in streams]
         yield build_metric("gauge", f"natsfleet_stream_{name}", help_text, rows)
+    backlogs = [(labels, stream.get("dead_letters", ())) for labels, stream in streams]
+    pending = [(labels, sum(item["pending"] for item in items)) for labels, items in backlogs]
+    yield build_metric(
+        "gauge", "natsfleet_stream_dead_letters_pending", "Dead letters not yet stored in their target.", pending
+    )
+    stuck = [(labels, sum(item["pending"] for item in items if "error" in item)) for labels, items in backlogs]
+    yield build_metric(
+        "gauge", "natsfleet_stream_dead_letters_stuck", "Dead letters whose target fails to store them.", stuck
+    )
     sources = [
         ({**labels, "origin": source.name, **({"api": source.external.api} if source.external.api else {})}, source)
         for labels, stream in streams

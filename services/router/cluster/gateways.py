@@ -8,6 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from services.router.config.advertise import split_host_port
+from services.shared.cluster.advertised import configured_cluster
 from services.shared.cluster.gateways.handshake_io import GatewayLayers
 from services.shared.cluster.gateways.protocol import LocalGateway, command_prefix
 from services.shared.cluster.gateways.remote_clusters import Connection
@@ -20,7 +21,7 @@ from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import parse_gateway_url
 from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import DEFAULT_TIMEOUTS, Handover, TimeoutOverrides
+from services.shared.engine.handover import DEFAULT_TIMEOUTS, Handover, RemoteServer, TimeoutOverrides
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
 from services.shared.net.listeners import WILDCARDS
@@ -55,6 +56,7 @@ def build_gateway_identity(
         name=gateway.name,
         auth_required=bool(gateway.user),
         tls=gateway.tls is not None,
+        meta_domain=options.js_domain.name if options.jetstream is not None and configured_cluster(options) else None,
     )
 
 
@@ -136,12 +138,14 @@ class EngineGatewayTransport:
             ping_interval_ns=self._ping_interval_ns,
             first_pong_info=b"",
             metadata=b"",
+            remote=RemoteServer(info.server_name, info.traces, info.identifies_requesters),
             system=False,
             auth_timeout_ns=None,
             timeouts=self._timeouts,
             kind="gateway_out" if connection.outbound else "gateway_in",
             peer_hash=reply_hash(connection.name),
             interest_only=info.interest_only,
+            natsfleet=info.throttles,
         )
         self._engine.adopt(fd, handover, received=layers.received, tls=layers.tls)
 

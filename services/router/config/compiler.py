@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from services.router.accounts.domains import domain_mappings
 from services.router.accounts.imports import imports_by_account
+from services.router.accounts.tracing import traces_by_account
 from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory
 from services.router.config.advertise import advertised_address, connect_urls, local_urls
 from services.router.connections.connect_handler import RouterConfig
@@ -86,6 +87,7 @@ def compile_router_config(
         max_connections=options.max_connections,
         mappings=_mappings(options, cluster=advertised.name),
         imports=imports_by_account(options),
+        traces=traces_by_account(options),
         server_name=identity.server_name,
     )
 

@@ -6,7 +6,7 @@ engine owns the sockets, and slow checks such as bcrypt are deferred to a callba
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, assert_never
 
 from msgspec import Struct
@@ -54,6 +54,7 @@ from services.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
     from services.router.auth.expiry_queue import ExpiryQueue
+    from services.shared.config.options.accounts import AccountTrace
 
 DeferAuth = Callable[[PendingAuth, Callable[[AuthResult], None]], None]
 """Completes a pending authentication in the background and calls back with the result."""
@@ -69,6 +70,7 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
     mappings: dict[str, Mappings | None]
     imports: dict[str, AccountImports]
     server_name: str
+    traces: Mapping[str, AccountTrace]
 
     def client_info(self, client: PendingClient, *, account: str, user: str) -> tuple[bytes, bytes, bytes] | None:
         """Return the client info shared with imported services, or None if no import has `share` set."""

@@ -39,7 +39,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.compression import NOT_SUPPORTED, OFF
 from services.shared.cluster.routes.protocol import MalformedLineError
 from services.shared.config.options.leafnodes import RemoteOptions
-from services.shared.engine.handover import Handover
+from services.shared.engine.handover import Handover, RemoteServer
 from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.engine.rules import CompiledPermissions, compile_permissions
 from services.shared.identity.certificates import PeerCertificate
@@ -338,6 +338,7 @@ class LeafConnectHandler:
             auth_timeout_ns=None,
             kind="leaf_above" if peer.spoke else "leaf_below",
             leaf=(peer.cluster.encode(), peer.isolated),
+            remote=RemoteServer(peer.remote_name, info.traces, metadata=peer.metadata.encode()),
         )
 
     def remove(self, cid: int) -> PendingLeaf | None:
@@ -497,4 +498,7 @@ class LeafConnectHandler:
             auth_timeout_ns=None,
             kind="leaf_above" if peer.spoke else "leaf_below",
             leaf=(connect.cluster.encode(), peer.isolated),
+            remote=RemoteServer(
+                peer.remote_name, connect.traces, metadata=peer.metadata.with_authorization(authorized).encode()
+            ),
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, Protocol, assert_never
 
 import trio
@@ -12,6 +12,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.leafnodes.credentials import Secret, parse_credentials
+from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import (
     LeafEstablished,
     LeafFailed,
@@ -24,6 +25,7 @@ from services.router.leafnodes.outbound_handshake import (
 from services.router.leafnodes.protocol import HubInfo
 from services.router.leafnodes.registry import leaf_prefix
 from services.router.leafnodes.transport import DialError, HubTls, connect, format_os_error, upgrade
+from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
@@ -62,6 +64,8 @@ class HubConnection(Struct, frozen=True, kw_only=True):
 
 class ConnectorHost(Protocol):
     """The operations a connector needs from the leafnode service."""
+
+    outages: RemoteOutages
 
     def build_connect(
         self, remote: RemoteOptions, url: LeafUrl, hub: HubInfo, *, secret: Secret | None, compression: str
@@ -117,28 +121,32 @@ class RemoteConnector:
         self._scope.cancel()
 
     async def _run(self) -> None:
-        attempt, connected = 0, False
-        candidates: Iterator[LeafUrl] = iter(())
+        connected, pause = False, 0.0
         while True:
-            url = next(candidates, None)
-            if url is None:
-                candidates = iter([*self._discovered, *self._configured])
-                continue
-            attempt += 1
-            self._log.debug(f'Trying to connect as leafnode to remote server on "{url.address}"')
-            cid = self._host.next_cid()
-            outcome = await self._dial(url, cid)
-            if isinstance(outcome, trio.Event):
-                attempt, connected = 0, True
-                await outcome.wait()
-                pause = reconnect_delay(self._host.pop_last_error(cid)) or self._reconnect_s
-                candidates = iter([*self._discovered, *self._configured])
-            else:
+            async with trio.open_nursery() as outage:
+                if (delay_ns := self.remote.migrate_leaders_after_ns) is not None:
+                    outage.start_soon(self._host.outages.report, self.remote.account or GLOBAL_ACCOUNT, delay_ns)
+                await trio.sleep(pause)
+                cid, closed = await self._connect(connected=connected)
+                outage.cancel_scope.cancel()
+            await closed.wait()
+            connected, pause = True, reconnect_delay(self._host.pop_last_error(cid)) or self._reconnect_s
+
+    async def _connect(self, *, connected: bool) -> tuple[int, trio.Event]:
+        """Try the URLs in turn. Return the new connection's ID and an event that is set when it closes."""
+        attempt = 0
+        while True:
+            for url in [*self._discovered, *self._configured]:
+                attempt += 1
+                self._log.debug(f'Trying to connect as leafnode to remote server on "{url.address}"')
+                cid = self._host.next_cid()
+                outcome = await self._dial(url, cid)
+                if isinstance(outcome, trio.Event):
+                    return cid, outcome
                 if isinstance(outcome, str):
                     self._report(outcome, url, attempt, connected=connected)
                 text = outcome if isinstance(outcome, str) else outcome.text
-                pause = reconnect_delay(text) or self._reconnect_s * random.uniform(1, 2)
-            await trio.sleep(pause)
+                await trio.sleep(reconnect_delay(text) or self._reconnect_s * random.uniform(1, 2))
 
     def can_reload(self, remote: RemoteOptions) -> bool:
         """Return whether the new options can be applied without reconnecting."""
@@ -305,7 +313,14 @@ class RemoteConnector:
 
 def _negotiated_options(remote: RemoteOptions) -> tuple[object, ...]:
     """Return the options that are fixed for the lifetime of a connection."""
-    return remote.hub, remote.deny_imports, remote.deny_exports, remote.isolate, remote.request_isolation
+    return (
+        remote.hub,
+        remote.deny_imports,
+        remote.deny_exports,
+        remote.isolate,
+        remote.request_isolation,
+        remote.migrate_leaders_after_ns,
+    )
 
 
 def _is_handshake_first(tls: TlsOptions) -> bool:

@@ -8,13 +8,18 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from services.shared.cluster.routes.protocol import FieldReader, MalformedLineError, json_object, render
+from services.shared.cluster.routes.protocol import (
+    TRACING_PROTOCOL,
+    FieldReader,
+    MalformedLineError,
+    json_object,
+    render,
+)
 from services.shared.identity.permissions import Permissions, SubjectPermission
 from services.shared.telemetry.redaction import repr_without
 from services.shared.telemetry.release import PRODUCT
 
-LEAF_PROTOCOL: Final = 1
-"""Version 1 supports asynchronous INFO but not cross-server message tracing."""
+LEAF_PROTOCOL: Final = TRACING_PROTOCOL
 
 LINE_BYTES_MAX: Final = 64 << 10
 """Maximum length of an INFO or CONNECT line between servers."""
@@ -40,6 +45,7 @@ class HubInfo(Struct, frozen=True, kw_only=True):
     ws_connect_urls: tuple[str, ...]
     compression: str
     permissions: Permissions | None
+    traces: bool = False
     is_natsfleet: bool = False
     shares_jetstream: bool = False
     """The hub accepts JetStream requests without a domain prefix on this connection."""
@@ -61,6 +67,7 @@ class LeafConnect(Struct, frozen=True, kw_only=True):
     compress_mode: str
     lang: str
     gateway: str
+    traces: bool = False
     extends_jetstream: bool = False
     """Sent on the system account's connection: the leafnode asks to use the hub's streams."""
 
@@ -100,6 +107,7 @@ def parse_hub_info(text: bytes) -> HubInfo:
         ws_connect_urls=reader.strings("ws_connect_urls"),
         compression=reader.string("compression"),
         permissions=_parse_permissions(values),
+        traces=reader.integer("proto") >= TRACING_PROTOCOL,
         is_natsfleet=reader.string("go").startswith(PRODUCT),
         shares_jetstream=reader.boolean("shares_jetstream"),
     )
@@ -122,6 +130,7 @@ def parse_leaf_connect(text: bytes) -> LeafConnect:
         compress_mode=reader.string("compress_mode"),
         lang=reader.string("lang"),
         gateway=reader.string("gateway"),
+        traces=reader.integer("protocol") >= TRACING_PROTOCOL,
         extends_jetstream=reader.boolean("extends_jetstream"),
     )
 

@@ -13,6 +13,7 @@ from services.router.leafnodes.client_details import describe_leafnode, describe
 from services.router.leafnodes.connect_handler import LeafConnectHandler
 from services.router.leafnodes.connector import HubConnection, RemoteConnector
 from services.router.leafnodes.credentials import Secret, build_credentials
+from services.router.leafnodes.outages import RemoteOutages
 from services.router.leafnodes.outbound_handshake import LeafFailed
 from services.router.leafnodes.policy import LeafPolicy
 from services.router.leafnodes.protocol import (
@@ -61,6 +62,7 @@ class LeafnodeService:
     ) -> None:
         self.connect_handler = connect_handler
         self.acceptor = LeafAcceptor(config=config.listener, connect_handler=connect_handler, engine=engine, log=log)
+        self.outages = RemoteOutages()
         self._engine = engine
         self._remotes = config.remotes
         self._log = log

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from services.router.accounts.tracing import install_tracing
 from services.router.config.api_forwarding import with_api_forwarding
 from services.router.config.compiler import (
     initial_advertised_cluster,
@@ -78,6 +79,7 @@ class LiveConfig:
             handler.config = replace(handler.config, mappings=core.compile(self._options, advertised).mappings)
             for name, mappings in handler.config.mappings.items():
                 core.engine.install_account(core.numbers.number(name), mappings)
+            install_tracing(core.engine, core.numbers, handler.config, before=handler.config.traces)
         return renamed
 
     def enter_lame_duck(self) -> None:

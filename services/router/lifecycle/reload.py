@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from services.router.accounts.imports import NO_IMPORTS, install_imports
 from services.router.accounts.permissions import PermissionCache
+from services.router.accounts.tracing import install_tracing
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, ListenerKind, User, UserKind
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
@@ -64,6 +65,7 @@ class Reloader:
         install_imports(
             self._engine, self._numbers, server_name=config.server_name, before=before.imports, after=config.imports
         )
+        install_tracing(self._engine, self._numbers, config, before=before.traces)
         self._close_surplus(remaining, config.max_connections)
 
     def _affected_clients(self, config: RouterConfig) -> Sequence[int] | None:

@@ -25,7 +25,7 @@ from services.shared.process.role_plan import (
     WEBSOCKET_LISTENER,
     Identity,
 )
-from services.shared.system.server_info import FEATURE_FLAGS
+from services.shared.system.server_info import render_feature_flags
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 from services.shared.wire.json_text import json_number
 from services.shared.wire.times import SECOND_NS, format_uptime, json_seconds, rfc3339
@@ -332,7 +332,7 @@ def _labels(config: ActiveConfig) -> dict[str, Any]:
         result["tags"] = list(options.server_tags)
     if options.server_metadata:
         result["metadata"] = dict(sorted(options.server_metadata.items()))
-    result["feature_flags"] = dict(FEATURE_FLAGS)
+    result["feature_flags"] = render_feature_flags(options.feature_flags)
     operators = options.operators
     if operators.jwts:
         from services.shared.identity.jwt_validation import decode_unverified  # Lazy import.

@@ -1,4 +1,4 @@
-"""Send the JetStream role the state that only the router has: routes, hub offers and lame duck mode."""
+"""Send the JetStream role the state that only the router has: routes, gateways, hub offers and lame duck mode."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ import msgspec
 from msgspec.structs import replace
 
 from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.role_link.info import JetStreamInfo, RouterInfo, info_line
+from services.shared.role_link.info import JetStreamInfo, RemoteCluster, RouterInfo, info_line
 
 if TYPE_CHECKING:
+    from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.mesh import Mesh
 
 
@@ -22,8 +23,12 @@ def expected_nodes(configured: Collection[str], reached: Mapping[str, str], *, j
     until it is known to lead to this server, a duplicate, or a server without JetStream. The result is at least 2, so
     that no node bootstraps alone.
     """
+    return max(_count_nodes(configured, reached, jetstream), 2)
+
+
+def _count_nodes(configured: Collection[str], reached: Mapping[str, str], jetstream: Mapping[str, bool]) -> int:
     others = ({reached.get(url, url) for url in configured} - {""}) | jetstream.keys()
-    return max(sum(jetstream.get(server, True) for server in others) + 1, 2)
+    return sum(jetstream.get(server, True) for server in others) + 1
 
 
 class JetStreamLink:
@@ -38,14 +43,34 @@ class JetStreamLink:
         self._engine = engine
         self._on_deferral = on_deferral
         self._cid: int | None = None
-        self._info = RouterInfo(expected_nodes=expected_nodes(routes, {}, jetstream={}))
+        self._info = RouterInfo(
+            expected_nodes=expected_nodes(routes, {}, jetstream={}), routed_nodes=_count_nodes(routes, {}, {})
+        )
 
     def update_routes(self, mesh: Mesh, *, configured: Collection[str], reached: Mapping[str, str]) -> None:
         """Report the current routes after one connects or disconnects."""
         jetstream = {peer.info.server_id: peer.info.has_jetstream for peer in mesh.peers}
         expected = expected_nodes(configured, reached, jetstream=jetstream)
         connected = frozenset(filter(mesh.is_complete, mesh.servers))
-        self._update(replace(self._info, expected_nodes=expected, connected=connected))
+        routed = _count_nodes(configured, reached, jetstream)
+        self._update(replace(self._info, expected_nodes=expected, routed_nodes=routed, connected=connected))
+
+    def update_gateways(self, clusters: RemoteClusters, *, domain: str) -> None:
+        """Report the current gateways after one connects or disconnects."""
+        gateways = tuple(
+            RemoteCluster(
+                name,
+                is_configured=clusters.is_configured(name),
+                is_connected=(outbound := clusters.outbound(name)) is not None,
+                is_in_domain=outbound is not None and outbound.info.meta_domain == domain,
+            )
+            for name in clusters.names
+        )
+        self._update(replace(self._info, gateways=gateways))
+
+    def update_outages(self, accounts: frozenset[str]) -> None:
+        """Report the accounts whose stream leaders should leave this node."""
+        self._update(replace(self._info, disconnected_accounts=accounts))
 
     def extend_hub(self) -> None:
         """Report that the hub offers to share its JetStream domain."""

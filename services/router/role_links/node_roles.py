@@ -17,10 +17,12 @@ from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
+    from services.router.leafnodes.outages import RemoteOutages
     from services.router.leafnodes.shared_domain import SharedDomain
     from services.router.monitoring.siblings import Siblings
     from services.router.role_links.jetstream_link import JetStreamLink
     from services.shared.accounts.jwt_relay import AccountRelay
+    from services.shared.cluster.gateways.service import GatewayService
     from services.shared.cluster.routes.service import RouteService
 
 
@@ -73,6 +75,14 @@ class NodeRoles:
         self._cluster = cluster
         cluster.on_routes = cluster.dialer.on_identified = self._routes_changed
 
+    def watch_gateways(self, gateways: GatewayService) -> None:
+        """Start reporting gateway changes to the JetStream role."""
+        if (link := self._jetstream) is not None:
+            gateways.on_change = lambda: link.update_gateways(
+                gateways.clusters, domain=self._plan.options.js_domain.name
+            )
+            gateways.on_change()
+
     def _routes_changed(self) -> None:
         peers = self._cluster.mesh.peers if self._cluster is not None else ()
         domain = self._plan.options.js_domain.name
@@ -98,9 +108,10 @@ class NodeRoles:
         connected, reached = {"", *self._cluster.mesh.servers}, self._cluster.dialer.server_ids
         return [url.rpartition("@")[2].rpartition("//")[2] for url in self._routes if reached.get(url) not in connected]
 
-    def watch_hubs(self, domain: SharedDomain) -> None:
-        """Let the JetStream role decide whether API requests go to a hub that shares its domain."""
+    def watch_hubs(self, domain: SharedDomain, outages: RemoteOutages) -> None:
+        """Let the JetStream role decide whether API requests go to a hub that shares its domain, and report outages."""
         if self._jetstream is not None:
+            outages.on_change = self._jetstream.update_outages
             self._domain = domain
             domain.on_offer = self._jetstream.extend_hub
             domain.defer(self._defers_to_hub)

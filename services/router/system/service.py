@@ -23,9 +23,8 @@ from services.router.system.events import EventSource, SystemEvents, is_event
 from services.router.system.reload_requests import ReloadRequests
 from services.router.system.report_relay import RELAY_TAG
 from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemRequests
-from services.router.system.tracer import Tracer
 from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery, LatencySampled, MessageTraced
+from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, TraceReported
 from services.shared.engine.handover import Handover
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome
@@ -40,6 +39,7 @@ if TYPE_CHECKING:
     from services.router.monitoring.sources import MonitoringSources
     from services.router.system.profile_requests import ProfileRequests
     from services.router.system.service_latency import LatencyReporter
+    from services.router.system.tracer import Tracer
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
     from services.shared.system.requests import Requester
@@ -68,7 +68,8 @@ class SystemService:
     ) -> None:
         engine, connect_handler, numbers, log = core.engine, core.connect_handler, core.numbers, core.log
         self._system_client = system_client = SystemClient(engine=engine, log=log, options=plan.options.log)
-        self._tracer = Tracer(engine=engine, system_client=system_client, numbers=numbers, server=self._server_block)
+        self._tracer: Tracer | None = None
+        self._is_expiring_traces = False
         self._latency_reporter: LatencyReporter | None = None
         self._log = log
         self._info = server_info(plan.options, plan.identity)
@@ -175,9 +176,27 @@ class SystemService:
             )
         self._latency_reporter.report(event, now_ns=time.time_ns())
 
-    def on_message_traced(self, event: MessageTraced) -> None:
-        """Publish a message trace event."""
-        self._tracer.report(event, now_ns=time.time_ns())
+    def on_message_traced(self, event: MessageTraced | TraceReported) -> None:
+        """Publish a message trace event once it is complete."""
+        if self._tracer is None:
+            from services.router.system.tracer import Tracer  # Lazy import: rarely used.
+
+            self._tracer = Tracer(
+                send_to_role=self._engine.send_to_peer,
+                system_client=self._system_client,
+                numbers=self._numbers,
+                server=self._server_block,
+            )
+        self._tracer.handle(event, now_ns=time.time_ns())
+        if self._tracer.is_waiting and not self._is_expiring_traces and self._nursery is not None:
+            self._is_expiring_traces = True
+            self._nursery.start_soon(self._expire_traces, self._tracer)
+
+    async def _expire_traces(self, tracer: Tracer) -> None:
+        while tracer.is_waiting:
+            await trio.sleep(1)
+            tracer.expire(now_ns=time.time_ns())
+        self._is_expiring_traces = False
 
     def attach_siblings(self, siblings: Siblings) -> None:
         """Include the node's other routers in responses and events."""

@@ -1,92 +1,140 @@
-"""Encode message trace events (`Nats-Trace-Dest`)."""
+"""The JSON of message trace events (`Nats-Trace-Dest`)."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, TypeAlias
 
-from msgspec import Struct
+import msgspec
+from msgspec import Struct, field
+from msgspec.structs import replace
 
-from services.shared.wire.times import rfc3339
+from services.shared.engine.events import (
+    EgressStep,
+    MessageTraced,
+    ServiceImportStep,
+    StreamExportStep,
+    TraceIngress,
+    TraceStep,
+)
 
-CLIENT_KIND: Final = 0
-"""The `kind` value for client connections in trace events."""
+KINDS: Final = {"client": 0, "route": 1, "gateway": 2, "server": 3, "leafnode": 4}
+"""The `kind` of each type of connection."""
 
 
-class Hop(Struct, frozen=True, kw_only=True):
-    """An ingress or egress connection. `queue` is empty for a plain subscription.
+class _Step(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="type"):
+    ts: str = ""
 
-    `account` is empty if it is the publisher's account.
-    """
 
+class Ingress(_Step, frozen=True, kw_only=True, tag="in"):
+    """The connection on which the message arrived."""
+
+    kind: int
     cid: int
-    name: str
-    account: str = ""
+    name: str = ""
+    acc: str
+    subj: str
+    error: str = ""
+
+
+class SubjectMapping(_Step, frozen=True, kw_only=True, tag="sm"):
+    """A mapping changed the subject."""
+
+    to: str
+
+
+class StreamExport(_Step, frozen=True, kw_only=True, tag="se"):
+    """The message entered the importing account `acc`."""
+
+    acc: str
+    to: str
+
+
+class ServiceImport(_Step, frozen=True, kw_only=True, tag="si"):
+    """The message entered the exporting account `acc`."""
+
+    acc: str
+    source: str = field(name="from")
+    to: str
+
+
+class JetStream(_Step, frozen=True, kw_only=True, tag="js"):
+    """A stream's verdict on the message."""
+
+    stream: str
     subject: str = ""
+    nointerest: bool = False
+    error: str = ""
+
+
+class Egress(_Step, frozen=True, kw_only=True, tag="eg"):
+    """A subscription, or a server whose own event has `hop` as its `Nats-Trace-Hop`."""
+
+    kind: int
+    cid: int
+    name: str = ""
+    hop: str = ""
+    acc: str = ""
+    sub: str = ""
     queue: str = ""
+    error: str = ""
 
 
-class AccountHop(Struct, frozen=True, kw_only=True):
-    """A stream export (`se`) or service import (`si`) into another account, mapping subject `before` to `after`."""
-
-    kind: str
-    account: str
-    before: str
-    after: str
+Step: TypeAlias = Ingress | SubjectMapping | StreamExport | ServiceImport | JetStream | Egress
+decode_steps: Final = msgspec.json.Decoder(list[Step]).decode
 
 
-class TracedMessage(Struct, frozen=True, kw_only=True):
-    """The engine's record of a traced message."""
-
-    account: str
-    subject: str
-    mapped: str
-    header: bytes
-    size_bytes: int
-    publisher: Hop
-    steps: Sequence[Hop | AccountHop]
-    omitted_steps: int
+def incomplete(reason: str) -> Step:
+    """Return a step that tells the reader of a trace that others are missing."""
+    return Egress(kind=KINDS["client"], cid=0, error=reason)
 
 
-def encode_trace_event(message: TracedMessage, *, server: dict[str, Any], now_ns: int) -> bytes:
-    """Encode the event as JSON: ingress, any subject mapping, then the deliveries."""
-    timestamp = rfc3339(now_ns)
-    events: list[dict[str, Any]] = [
-        {
-            "type": "in",
-            "ts": timestamp,
-            "kind": CLIENT_KIND,
-            "cid": message.publisher.cid,
-            "name": message.publisher.name,
-            "acc": message.account,
-            "subj": message.subject,
-        }
+def local_steps(event: MessageTraced, account_name: Callable[[int], str]) -> list[Step]:
+    """Convert the steps that this router's engine recorded."""
+    steps = [_convert(step, "" if step.account is None else account_name(step.account)) for step in event.steps]
+    return [*steps, incomplete(f"{event.omitted_steps} more steps")] if event.omitted_steps else steps
+
+
+def _convert(step: TraceStep, account: str) -> Step:
+    match step:
+        case EgressStep():
+            kind, cid, name, error = step.connection
+            return Egress(
+                kind=KINDS[kind],
+                cid=cid,
+                name=name,
+                hop=_text(step.hop),
+                acc=account,
+                sub=_text(step.subject),
+                queue=_text(step.queue),
+                error=error,
+            )
+        case StreamExportStep():
+            return StreamExport(acc=account, to=_text(step.to_subject))
+        case ServiceImportStep():
+            return ServiceImport(acc=account, source=_text(step.from_subject), to=_text(step.to_subject))
+
+
+def encode_trace_event(
+    ingress: TraceIngress, steps: Sequence[Step], *, account: str, server: Mapping[str, object], arrived: str
+) -> bytes:
+    """Encode a node's event. Steps without a timestamp get `arrived`."""
+    (kind, cid, name, error), subjects = ingress.connection, ingress.subjects
+    events: list[Step] = [
+        Ingress(kind=KINDS[kind], cid=cid, name=name, acc=account, subj=_text(subjects.published), error=error)
     ]
-    if message.mapped != message.subject:
-        events.append({"type": "sm", "ts": timestamp, "to": message.mapped})
-    events.extend(_encode_step(step, timestamp) for step in message.steps)
-    if message.omitted_steps:
-        events.append(
-            {"type": "eg", "ts": timestamp, "kind": CLIENT_KIND, "error": f"{message.omitted_steps} more steps"}
-        )
-    request = {"header": parse_headers(message.header), "msgsize": message.size_bytes}
-    return json.dumps({"server": server, "request": request, "events": events}, separators=(",", ":")).encode()
-
-
-def _encode_step(step: Hop | AccountHop, timestamp: str) -> dict[str, Any]:
-    if isinstance(step, AccountHop):
-        event = {"type": step.kind, "ts": timestamp, "acc": step.account}
-        return event | ({"from": step.before} if step.before else {}) | {"to": step.after}
-    egress: dict[str, Any] = {"type": "eg", "ts": timestamp, "kind": CLIENT_KIND, "cid": step.cid}
-    if step.name:
-        egress["name"] = step.name
-    if step.account:
-        egress["acc"] = step.account
-    egress["sub"] = step.subject
-    if step.queue:
-        egress["queue"] = step.queue
-    return egress
+    if subjects.mapped != subjects.published:
+        events.append(SubjectMapping(to=_text(subjects.mapped)))
+    events += (replace(step, acc="") if isinstance(step, Egress) and step.acc == account else step for step in steps)
+    hops = sum(isinstance(step, Egress) and bool(step.hop) for step in steps)
+    return msgspec.json.encode(
+        {
+            "server": server,
+            "request": {"header": parse_headers(ingress.headers), "msgsize": ingress.size_bytes},
+            **({"hops": hops} if hops else {}),
+            "events": [replace(step, ts=step.ts or arrived) for step in events],
+        }
+    )
 
 
 def parse_headers(block: bytes) -> dict[str, list[str]]:
@@ -95,5 +143,9 @@ def parse_headers(block: bytes) -> dict[str, list[str]]:
     for line in block.split(b"\r\n")[1:]:
         name, colon, value = line.partition(b":")
         if colon and name:
-            values.setdefault(name.decode(errors="replace"), []).append(value.decode(errors="replace").strip())
+            values.setdefault(_text(name), []).append(_text(value).strip())
     return values
+
+
+def _text(data: bytes) -> str:
+    return data.decode(errors="replace")

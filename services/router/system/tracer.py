@@ -1,82 +1,109 @@
-"""Publish message trace events."""
+"""Merge what the processes of this node observed of a traced message, and publish it as one event."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping
+from typing import Final
 
-from services.router.connections.metadata import decode_metadata
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
 from services.router.system.client import SystemClient
-from services.router.system.trace_event import AccountHop, Hop, TracedMessage, encode_trace_event
+from services.router.system.trace_event import Step, decode_steps, encode_trace_event, incomplete, local_steps
 from services.shared.accounts.registry import AccountNumbers
-from services.shared.engine.events import EgressStep, MessageTraced, ServiceImportStep, StreamExportStep, TraceStep
-from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.events import MessageTraced, TraceIngress, TraceReported, TracingRole
+from services.shared.wire.times import rfc3339
 
-GZIP_HEADER = b"NATS/1.0\r\nContent-Encoding: gzip\r\n\r\n"
+GZIP_HEADER: Final = b"NATS/1.0\r\nContent-Encoding: gzip\r\n\r\n"
+PENDING_MAX: Final = 4096
+PENDING_BYTES_MAX: Final = 16 << 20
+"""Limits on the traces that await a report. Beyond them, the oldest is published as incomplete."""
+STEP_BYTES: Final = 256
+"""Approximate memory of a step."""
+REPORT_TIMEOUT_NS: Final = 10_000_000_000
+NO_REPORT: Final = "Trace incomplete because a stream or router of this server did not report in time"
+
+
+class _Trace(Struct, kw_only=True):
+    origin: TraceIngress | TracingRole
+    steps: list[Step]
+    awaited: int
+    started_ns: int
+    size_bytes: int
 
 
 class Tracer:
-    """Converts the engine's trace records into events for the `Nats-Trace-Dest` subject."""
-
-    __slots__ = ("_engine", "_numbers", "_server", "_system_client")
+    """Holds each trace until the roles that got its message have reported. Times are wall-clock times."""
 
     def __init__(
         self,
         *,
-        engine: ForwardingEngine,
+        send_to_role: Callable[[int, bytes], None],
         system_client: SystemClient,
         numbers: AccountNumbers,
-        server: Callable[[], dict[str, Any]],
+        server: Callable[[], Mapping[str, object]],
     ) -> None:
         """`server` returns the `server` object for each event."""
-        self._engine = engine
+        self._send_to_role = send_to_role
         self._system_client = system_client
         self._numbers = numbers
         self._server = server
+        self._pending: dict[int, _Trace] = {}
+        self._pending_bytes = 0
 
-    def report(self, event: MessageTraced, *, now_ns: int) -> None:
-        """Publish the trace of one message. `now_ns` is wall-clock time."""
-        message = TracedMessage(
-            account=self._numbers.name(event.account),
-            subject=_decode(event.subjects.published),
-            mapped=_decode(event.subjects.mapped),
-            header=event.headers,
-            size_bytes=event.size_bytes,
-            publisher=Hop(cid=event.cid, name=self._name(event.cid)),
-            steps=[self._decode_step(step) for step in event.steps],
-            omitted_steps=event.omitted_steps,
+    @property
+    def is_waiting(self) -> bool:
+        """Whether `expire` has to be called later."""
+        return bool(self._pending)
+
+    def handle(self, event: MessageTraced | TraceReported, *, now_ns: int) -> None:
+        """Start a trace, or add a report to it."""
+        if isinstance(event, MessageTraced):
+            origin, steps = event.origin, local_steps(event, self._numbers.name)
+            size_bytes = len(steps) * STEP_BYTES + (len(origin.headers) if isinstance(origin, TraceIngress) else 0)
+            trace = _Trace(origin=origin, steps=steps, awaited=event.awaited, started_ns=now_ns, size_bytes=size_bytes)
+            self._pending[event.id] = trace
+            self._pending_bytes += size_bytes
+        elif event.id in self._pending:
+            trace = self._pending[event.id]
+            trace.awaited -= 1
+            trace.steps += (replace(step, ts=rfc3339(now_ns)) for step in _read_report(event.steps))
+        else:
+            return  # Already published as incomplete.
+        if not trace.awaited:
+            self._finish(event.id)
+        while len(self._pending) > PENDING_MAX or self._pending_bytes > PENDING_BYTES_MAX:
+            self._finish(next(iter(self._pending)))
+
+    def expire(self, *, now_ns: int) -> None:
+        """Publish the traces that have waited too long."""
+        for trace_id, trace in list(self._pending.items()):
+            if abs(now_ns - trace.started_ns) >= REPORT_TIMEOUT_NS:
+                self._finish(trace_id)
+
+    def _finish(self, trace_id: int) -> None:
+        trace = self._pending.pop(trace_id)
+        self._pending_bytes -= trace.size_bytes
+        origin, steps = trace.origin, [*trace.steps, incomplete(NO_REPORT)] if trace.awaited else trace.steps
+        if isinstance(origin, TracingRole):
+            self._send_to_role(origin.cid, b"CTL TRACED %d %b\r\n" % (origin.id, msgspec.json.encode(steps)))
+            return
+        account, headers = self._numbers.name(origin.account), b""
+        body = encode_trace_event(
+            origin, steps, account=account, server=self._server(), arrived=rfc3339(trace.started_ns)
         )
-        body = encode_trace_event(message, server=self._server(), now_ns=now_ns)
-        headers = b""
-        if event.gzip:
-            # Lazy import: rarely used.
-            import gzip
+        if origin.gzip:
+            import gzip  # Lazy import: rarely used.
 
             headers, body = GZIP_HEADER, gzip.compress(body)
         self._system_client.publish(
-            account=event.account, subject=event.subjects.destination, headers=headers, body=body
+            account=origin.account, subject=origin.subjects.destination, headers=headers, body=body
         )
 
-    def _decode_step(self, step: TraceStep) -> Hop | AccountHop:
-        account = "" if step.account is None else self._numbers.name(step.account)
-        match step:
-            case EgressStep(cid=cid, subject=subject, queue=queue):
-                return Hop(
-                    cid=cid, name=self._name(cid), account=account, subject=_decode(subject), queue=_decode(queue)
-                )
-            case StreamExportStep():
-                return AccountHop(kind="se", account=account, before="", after=_decode(step.to_subject))
-            case ServiceImportStep():
-                return AccountHop(
-                    kind="si", account=account, before=_decode(step.from_subject), after=_decode(step.to_subject)
-                )
 
-    def _name(self, cid: int) -> str:
-        views = self._engine.views.connections([cid])
-        if not views or not views[0].metadata:
-            return ""
-        return decode_metadata(views[0].metadata).name
-
-
-def _decode(subject: bytes) -> str:
-    return subject.decode(errors="replace")
+def _read_report(steps: bytes) -> list[Step]:
+    try:
+        return decode_steps(steps)
+    except msgspec.DecodeError as error:
+        return [incomplete(f"Trace incomplete because of an unreadable report: {error}")]

@@ -109,13 +109,23 @@ class Delivery(_Tagged, frozen=True):
         return self.data[self.header_bytes :]
 
 
+class TracedConnection(NamedTuple):
+    """A connection on the path of a traced message. `error` says why the message or its trace stopped there."""
+
+    kind: str
+    cid: int
+    name: str
+    error: str
+
+
 class EgressStep(_Tagged, frozen=True):
-    """A traced message matched a subscription. `account` is None within the publisher's account."""
+    """A traced message matched a subscription or another server. `account` is None for a route or gateway."""
 
     account: int | None
-    cid: int
+    connection: TracedConnection
     subject: bytes
     queue: bytes
+    hop: bytes
 
 
 class StreamExportStep(_Tagged, frozen=True):
@@ -144,15 +154,37 @@ class TraceSubjects(NamedTuple):
     mapped: bytes
 
 
-class MessageTraced(_Tagged, frozen=True):
-    """The engine routed a message that requests a trace."""
+class TraceIngress(_Tagged, frozen=True):
+    """A traced message came from a client or another server."""
 
-    cid: int
+    connection: TracedConnection
     account: int
     subjects: TraceSubjects
     headers: bytes
     size_bytes: int
     gzip: bool
+
+
+class TracingRole(_Tagged, frozen=True):
+    """A traced message came over role link `cid` from a router that awaits a report for its trace `id`."""
+
+    cid: int
+    id: int
+
+
+class TraceReported(_Tagged, frozen=True):
+    """Another process of this node sent its steps of a trace, as a JSON array."""
+
+    id: int
+    steps: bytes
+
+
+class MessageTraced(_Tagged, frozen=True):
+    """The engine routed a traced message. `awaited` reports will follow."""
+
+    id: int
+    origin: TraceIngress | TracingRole
+    awaited: int
     steps: list[TraceStep]
     omitted_steps: int
 
@@ -235,6 +267,7 @@ Event: TypeAlias = (
     | ConnectionClosed
     | Delivery
     | MessageTraced
+    | TraceReported
     | PermissionViolation
     | AutoUnsubscribed
     | LatencySampled

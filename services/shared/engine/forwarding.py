@@ -48,6 +48,14 @@ class EngineControl:
         """Create an account or replace its mappings."""
         self._engine.install_account(number, mappings)
 
+    def set_trace_destination(self, account: int, destination: tuple[bytes, int] | None) -> None:
+        """Set the subject and the percentage for traces of messages with a sampled `traceparent`."""
+        self._engine.set_trace_destination(account, destination)
+
+    def set_local_server(self, *, name: str, cluster: str, system_account: int | None) -> None:
+        """Describe this node for the identity of JetStream API clients."""
+        self._engine.set_local_server(name, cluster, system_account)
+
     def install_imports(self, changes: Sequence[tuple[int, Imports]]) -> None:
         """Atomically replace the imports of the given accounts."""
         self._engine.install_imports(changes)

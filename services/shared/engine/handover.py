@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 
@@ -44,6 +44,17 @@ class TimeoutOverrides(Struct, frozen=True, kw_only=True):
 DEFAULT_TIMEOUTS: Final = TimeoutOverrides()
 
 
+class RemoteServer(NamedTuple):
+    """The server behind a route, gateway or leafnode connection."""
+
+    name: str
+    traces: bool
+    identifies_requesters: bool = False
+    """It is trusted to name the clients of JetStream API requests."""
+    metadata: bytes = b""
+    """Describes a leafnode, which counts as the client of its requests."""
+
+
 class Handover(Struct, frozen=True, kw_only=True):
     """The settings with which a connection is handed over to the engine.
 
@@ -78,6 +89,7 @@ class Handover(Struct, frozen=True, kw_only=True):
     client_info: tuple[bytes, bytes, bytes] | None = None
     connect_optional: bool = False
     no_auth_rule: NoAuthRule | None = None
+    remote: RemoteServer | None = None
     leaf: tuple[bytes, bool] = (b"", False)
     origins: tuple[bool, bool, bool] = (False, False, False)
     kind: ConnectionKind = "client"

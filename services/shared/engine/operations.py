@@ -6,6 +6,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from services.shared.config.options.jetstream import BatchLimits
+
 _EPOCH_SHIFT: Final = 32
 
 
@@ -31,10 +33,28 @@ class SetRemoved(Operation, frozen=True):
     nodes: tuple[int, ...]
 
 
+class SetBatchLimits(Operation, frozen=True):
+    """Set the batch limits of the streams that this node leads."""
+
+    limits: BatchLimits
+
+
+class SetFormat(Operation, frozen=True):
+    """Set the stored format in which leaders propose entries."""
+
+    version: int
+
+
 class SetMetaId(Operation, frozen=True):
     """Set the meta group ID. Raft packets with a different ID are ignored."""
 
     meta_id: int
+
+
+class SetCatchUpLimit(Operation, frozen=True):
+    """Limit the bytes in flight to all followers that are catching up. 0 means no limit."""
+
+    max_bytes: int
 
 
 class Rescue(Operation, frozen=True):
@@ -71,7 +91,16 @@ class Status(Operation, frozen=True):
 class Incident(msgspec.Struct, frozen=True):
     """A health or recovery event in a local replica. `last` and `index` are Raft indexes."""
 
-    what: Literal["recovered", "diverged", "quarantined", "replicas_differ", "unknown_format", "checkpoint_wanted"]
+    what: Literal[
+        "recovered",
+        "diverged",
+        "quarantined",
+        "replicas_differ",
+        "unknown_format",
+        "checkpoint_wanted",
+        "readable",
+        "unreadable",
+    ]
     last: int = 0
     index: int = 0
     reason: str = ""

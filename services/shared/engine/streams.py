@@ -26,6 +26,7 @@ DIRECT_GET: Final = 4
 PACKET: Final = 7
 """Tag for Raft packets from other nodes. It carries no group ID."""
 SOURCED: Final = 8
+DEAD_LETTER: Final = 14
 
 CONTROL_PLANE_WATCH: Final = 1 << 63
 """Flag in a watch ID that makes the engine report changes as `InterestChanged` events."""
@@ -48,6 +49,8 @@ class StreamIdentity(Struct, frozen=True, kw_only=True):
     origin: int
     domain: str
     ack_account: str
+    system_account: int | None
+    dead_letter_prefix: str
     seed: int
     payload_bytes_max: int
 
@@ -162,10 +165,13 @@ class StreamWorker:
         """Restore messages from a backup. The response gives the number of bytes consumed as complete entries."""
         self._streams.restore(group, entries, request_id)
 
-    def set_limits(self, account: int | None, *, memory_bytes: int, file_bytes: int) -> None:
-        """Set an account's storage limits, or the server's if `account` is None. Negative means unlimited."""
+    def set_limits(self, account: int | None, *, memory_bytes: int, file_bytes: int, tier: int = 0) -> None:
+        """Set an account's storage limits, or the server's if `account` is None. Negative means unlimited.
+
+        A `tier` limits only the streams with that replica count.
+        """
         memory, file = (None if limit < 0 else limit for limit in (memory_bytes, file_bytes))
-        self._streams.set_limits(account, memory, file)
+        self._streams.set_limits(account, memory, file, tier)
 
     def change_members(self, group: int, change_id: int, nodes: Sequence[int]) -> None:
         """Change the members of a group that this node leads.

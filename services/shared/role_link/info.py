@@ -5,6 +5,16 @@ from __future__ import annotations
 import msgspec
 
 
+class RemoteCluster(msgspec.Struct, frozen=True):
+    """A cluster behind a gateway."""
+
+    name: str
+    is_configured: bool = True
+    is_connected: bool = False
+    is_in_domain: bool = False
+    """The connected server runs clustered natsfleet JetStream in this node's domain."""
+
+
 class RouterInfo(msgspec.Struct, frozen=True):
     """The router's view of the node and cluster. Sent on each new link and on every change."""
 
@@ -19,6 +29,17 @@ class RouterInfo(msgspec.Struct, frozen=True):
     lame_duck: bool = False
     reloaded_ns: int = 0
     """Time of the router's last config reload."""
+    routed_nodes: int = 2
+    """Like `expected_nodes`, but 1 if this is the only JetStream node of its cluster."""
+    gateways: tuple[RemoteCluster, ...] = ()
+    disconnected_accounts: frozenset[str] = frozenset()
+    """Accounts whose leafnode remote has `jetstream_cluster_migrate` and is disconnected."""
+
+    def reaches(self, server_id: str, cluster: str) -> bool:
+        """Return whether all accounts have a route or gateway to a server."""
+        return server_id in self.connected or any(
+            remote.name == cluster and remote.is_connected for remote in self.gateways
+        )
 
 
 class JetStreamInfo(msgspec.Struct, frozen=True):

@@ -57,6 +57,14 @@ class Disk(msgspec.Struct, frozen=True):
     fsync: Histogram = Histogram()
 
 
+class ReadCounters(msgspec.Struct, frozen=True):
+    """Direct gets that were answered as possibly stale, by reason, or refused."""
+
+    no_leader: int = 0
+    mirror: int = 0
+    refused: int = 0
+
+
 class Follower(msgspec.Struct, frozen=True):
     """A replica as its leader sees it. `lag` is in Raft entries."""
 
@@ -119,6 +127,7 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     is_lame_duck: bool = False
     storage_error: str = ""
     disk: Disk = Disk()
+    reads: ReadCounters = ReadCounters()
     elections: int = 0
     cluster_protocol: int = 0
     store_format: int = 0

@@ -6,22 +6,22 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from msgspec import Struct
+from msgspec.structs import asdict
 
 from services.shared.cluster.advertised import configured_cluster
+from services.shared.config.options.feature_flags import FeatureFlags
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
 from services.shared.wire.times import rfc3339
 
-FEATURE_FLAGS: Final[Mapping[str, bool]] = {
-    "js_ack_fc_v2": False,
-    "js_api_reply_v2": False,
-    "js_raft_delete_range": True,
-    "js_snapshot_sources": False,
-}
-
 JETSTREAM_FLAGS: Final = 1
 """The `flags` value of a server with JetStream enabled."""
+
+
+def render_feature_flags(flags: FeatureFlags) -> dict[str, bool]:
+    """Return the `feature_flags` object. Flags without an effect have nats-server's defaults."""
+    return asdict(flags) | {"js_raft_delete_range": True, "js_snapshot_sources": False}
 
 
 class ServerInfo(Struct, frozen=True, kw_only=True):
@@ -34,6 +34,7 @@ class ServerInfo(Struct, frozen=True, kw_only=True):
     domain: str = ""
     tags: tuple[str, ...] = ()
     metadata: Mapping[str, str]
+    feature_flags: FeatureFlags = FeatureFlags()
     jetstream: bool = False
     flags: int = 0
 
@@ -49,7 +50,7 @@ class ServerInfo(Struct, frozen=True, kw_only=True):
             block["tags"] = list(self.tags)
         if self.metadata:
             block["metadata"] = dict(self.metadata)
-        block["feature_flags"] = dict(FEATURE_FLAGS)
+        block["feature_flags"] = render_feature_flags(self.feature_flags)
         return block | {"jetstream": self.jetstream, "flags": self.flags, "seq": seq, "time": rfc3339(now_ns)}
 
 
@@ -61,6 +62,7 @@ def server_info(options: Options, identity: Identity) -> ServerInfo:
         cluster=_cluster(options),
         tags=options.server_tags,
         metadata=options.server_metadata,
+        feature_flags=options.feature_flags,
         domain=options.jetstream.domain if options.jetstream is not None else "",
         jetstream=options.jetstream is not None,
         flags=JETSTREAM_FLAGS if options.jetstream is not None else 0,

@@ -1,7 +1,7 @@
 """Internal subjects used between roles, all in the system account.
 
-The engine reserves both prefixes: clients cannot publish or receive on them, they never cross leafnode or gateway
-connections, and cluster permissions do not apply to them.
+The engine reserves both prefixes: clients cannot publish or receive on them, they never cross leafnode connections
+or gateways to nats-server, and cluster permissions do not apply to them.
 """
 
 from __future__ import annotations
@@ -18,6 +18,9 @@ CLUSTER_PROTOCOL: Final = 2
 
 HELLO: Final = f"{CLUSTER_PREFIX}HELLO"
 """Heartbeats of jetstream_nodes. The subject has no version, so that nodes can report a mismatch."""
+
+META_GROUP: Final = f"{CLUSTER_PREFIX}META"
+"""Routers learn each cluster's meta group from the queue names that are subscribed to this subject."""
 
 JETSTREAM_STATS: Final = f"{NODE_PREFIX}JETSTREAM.STATS"
 """JetStream statistics for `varz` and `STATSZ`."""
@@ -36,17 +39,22 @@ def account_updates(role: str) -> str:
 
 
 class ClusterSubjects:
-    """The subjects of one JetStream cluster. Each carries the protocol version and an id made of cluster name and domain."""
+    """The subjects of one meta group. Each carries the protocol version and an id made of its home cluster and domain."""
 
     def __init__(self, *, cluster: str, domain: str) -> None:
         cluster_id = hashlib.sha256(f"{cluster} {domain}".encode()).hexdigest()[:12]
         prefix = f"{CLUSTER_PREFIX}{CLUSTER_PROTOCOL}.{cluster_id}"
+        self.group_id = cluster_id
+        self.domain_hello = f"{HELLO}.{hashlib.sha256(domain.encode()).hexdigest()[:12]}"
+        """Heartbeats for the domain's nodes in other clusters, which `HELLO` does not reach."""
         self.raft_prefix = f"{prefix}.RAFT."
         """Raft packets; the receiver's node number follows."""
         self.rpc = f"{prefix}.RPC"
         """Requests to the leader of a Raft group."""
         self.handoff = f"{prefix}.HANDOFF"
         """API requests that a former leader passes to its successor."""
+        self.dead_letter_prefix = f"{prefix}.DEAD."
+        """Dead letters and their receipts; a hash of the account and the receiving stream's name follow."""
         self._inbox = f"{prefix}.INBOX."
 
     def raft(self, node: int) -> str:

@@ -41,6 +41,8 @@ def startup_lines(options: Options, *, identity: Identity, commit: str) -> Itera
         yield "WRN", "Plaintext passwords detected, use nkeys or bcrypt"
     if options.config_file:
         yield "INF", f"Using configuration file: {options.config_file} ({options.config_digest})"
+    for warning in options.ignored_options:
+        yield "WRN", warning
     if options.max_payload_bytes > RECOMMENDED_PAYLOAD_BYTES_MAX:
         yield "WRN", "Maximum payloads over 8.00 MB are generally discouraged and could lead to poor performance"
     if options.operators.enabled:

@@ -1,4 +1,4 @@
-"""JetStream API client for a migration.
+"""JetStream API client for the operator tools.
 
 Configurations stay plain JSON: they are written back to the source, and a struct would drop the fields it does not know.
 """
@@ -108,7 +108,7 @@ class JetStream:
 
     async def call(self, endpoint: str, body: object = None) -> bytes:
         """Send a request and return the raw response. Raise ApiError on failure."""
-        return await _retry(lambda: self._request(endpoint, b"" if body is None else msgspec.json.encode(body)))
+        return await retry(lambda: self._request(endpoint, b"" if body is None else msgspec.json.encode(body)))
 
     async def read(self, kind: type[T], endpoint: str, body: object = None) -> T:
         """Send a request and decode the response as `kind`. Raise ApiError on failure."""
@@ -154,7 +154,7 @@ class JetStream:
                 response = await self._request(f"STREAM.IMPORT.{stream}", msgspec.msgpack.encode(fragment))
             return response
 
-        return msgspec.json.decode(await _retry(send), type=StreamState)
+        return msgspec.json.decode(await retry(send), type=StreamState)
 
     async def check_import_api(self) -> None:
         """Probe for `STREAM.IMPORT` with a nonexistent stream. Raise CommandError if the server does not support it."""
@@ -181,7 +181,8 @@ class JetStream:
         return reply.data
 
 
-async def _retry(request: Callable[[], Awaitable[bytes]]) -> bytes:
+async def retry(request: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a request while JetStream is unavailable, for up to `RETRY_FOR_S`."""
     clock = asyncio.get_running_loop().time
     deadline = clock() + RETRY_FOR_S
     while True:

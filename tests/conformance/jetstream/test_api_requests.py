@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from typing import Any
 
 import pytest
 
@@ -92,22 +91,8 @@ async def test_consumer_list_pagination(js: JetStreamClient) -> None:
     ("config", "error_text"),
     [
         ("jetstream { store_dir: $FOLDER/js, tpm { keys_file: k } }", "TPM key storage is not implemented"),
-        ("feature_flags { js_ack_fc_v2: true }", "there are no feature flags"),
     ],
 )
 def test_unsupported_server_options_fail_startup(config: str, error_text: str) -> None:
     code, output = expect_start_failure(ServerKind.NATSFLEET, config=config)
     assert code == 1 and "is not supported yet" in output and error_text in output, output
-
-
-async def test_unsupported_stream_options_are_rejected(
-    login: Dial, js: JetStreamClient, server_kind: ServerKind
-) -> None:
-    config: dict[str, Any] = {"name": "PLANS", "allow_msg_schedules": True}
-    if server_kind is ServerKind.NATS_SERVER:
-        await js.api("STREAM.CREATE.PLANS", **config)
-    else:
-        assert (
-            await js.expect_api_error("STREAM.CREATE.PLANS", 10052, **config)
-            == "allow_msg_schedules is not supported yet"
-        )

@@ -10,10 +10,10 @@ import pytest
 
 from tests.conftest import Dial, StartServer
 from tests.kit.eventually import consistently
-from tests.kit.jetstream import JETSTREAM, JetStreamClient
+from tests.kit.jetstream import JETSTREAM, JetStreamClient, jetstream_client
 from tests.kit.raw_client import Message, RawClient
 from tests.kit.s2 import StreamReader, encode_uncompressed
-from tests.kit.servers import ServerKind
+from tests.kit.servers import ServerKind, running_server
 
 CHUNK_BYTES = 1024
 MAGIC = b"NATSARC1"
@@ -201,9 +201,46 @@ async def test_truncated_archive_is_rejected(
     assert is_valid_byte_count(ended["bytes"], 2 * CHUNK_BYTES, server_kind)
 
 
-async def test_legacy_archive_is_rejected(js: JetStreamClient) -> None:
-    """Older nats-server versions wrote tar archives, which natsfleet does not read."""
+async def test_corrupt_tar_archive_is_rejected(js: JetStreamClient) -> None:
     await js.create_stream("OLD")
     snapshot = await take_snapshot(js, "OLD")
     await js.api("STREAM.DELETE.OLD")
     assert (await restore(js, encode_uncompressed(b"meta.inf" + bytes(1024)), snapshot))["error"]["err_code"] == 10062
+
+
+async def test_restore_applies_changed_config(js: JetStreamClient) -> None:
+    await js.create_stream("CHANGED")
+    for _ in range(5):
+        await js.publish("CHANGED.a")
+    for name in "CD":
+        await js.create_consumer("CHANGED", name)
+    snapshot = await take_snapshot(js, "CHANGED")
+    created = await restore(js, snapshot.archive, snapshot, name="SMALL", subjects=[], storage="memory", max_msgs=2)
+    assert [created["state"][key] for key in ("first_seq", "last_seq", "consumer_count")] == [4, 5, 2]
+    assert "_nats.level" in created["config"]["metadata"]
+    conflicts = {"retention": "workqueue", "first_seq": 3, "consumer_limits": {"max_ack_pending": 1}}
+    for name, value in conflicts.items():
+        response = await restore(js, snapshot.archive, snapshot, name=name, subjects=[], **{name: value})
+        assert response["error"]["err_code"] == 10062, name
+
+
+async def test_restore_rechecks_subjects_and_limits_after_upload() -> None:
+    account = "accounts { A { jetstream { max_streams: 2, max_file: 3000 }, users: [{user: a, password: a}] } }"
+    async with (
+        running_server(ServerKind.NATSFLEET, config=JETSTREAM + account) as server,
+        jetstream_client(server, "a") as js,
+    ):
+        await js.create_stream("S")
+        await js.publish("S.a", bytes(2000))
+        snapshot = await take_snapshot(js, "S")
+        for call, config, err_code in (
+            ("UPDATE.S", {"name": "S", "subjects": ["COPY"]}, 10065),
+            ("UPDATE.S", {"name": "S"}, 10047),
+            ("CREATE.T", {"name": "T"}, 10027),
+        ):
+            await js.api("STREAM.UPDATE.S", name="S")
+            upload = (await js.api("STREAM.RESTORE.COPY", config={}))["deliver_subject"]
+            await js.api(f"STREAM.{call}", **config)
+            await js.request(upload, snapshot.archive)
+            assert (await js.request(upload)).json()["error"]["err_code"] == err_code
+            await js.expect_api_error("STREAM.INFO.COPY", 10059)

@@ -103,7 +103,7 @@ class _Builder:
         payload = self.pick(["", "one", "x" * 40])
         if self.stream_fields.get("allow_msg_counter") and not self.one_in(6):
             payload, headers = "", {"Nats-Incr": "+2"} | headers
-        if self.nodes > 1:
+        if self.nodes > 1 or fast:
             headers.pop("Nats-Expected-Last-Msg-Id", None)  # See accepted.py.
         self.add(Publish(self.pick(fields.SUBJECTS), payload, headers, fast))
 
@@ -194,6 +194,8 @@ class _Builder:
 
     def get(self) -> None:
         body = self.pick(fields.GET + 2 * fields.MULTI_GET) | self.merge(fields.GET_OPTIONS, 2, fields.BAD_GET)
+        if "batch" in body and "multi_last" not in body:
+            body.pop("no_hdr", None)  # nats-server then counts the messages that it sent as pending
         if self.one_in(8):
             self.add(Api(f"DIRECT.GET.S1{self.pick(['.a.x', '.a.none', ''])}", self.pick(["", "", "{", body])))
         else:

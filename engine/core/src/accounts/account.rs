@@ -11,6 +11,14 @@ use crate::subjects::sublist::{MatchCache, Position, Sublist};
 /// Memory limit of one account's match cache.
 const MATCH_CACHE_BYTES_MAX: usize = 64 << 20;
 
+/// Where an account traces messages that have a sampled `traceparent`.
+#[derive(Debug)]
+pub(crate) struct TraceDestination {
+    pub subject: Vec<u8>,
+    /// The percentage of them that is traced.
+    pub sampling: u32,
+}
+
 /// The subscriptions, mappings, imports and counters of one account.
 #[derive(Debug)]
 pub struct Account {
@@ -20,6 +28,7 @@ pub struct Account {
     pub(crate) imported: Option<Box<InstalledImports>>,
     /// Stream imports that other accounts have from this one, keyed by exported subject.
     pub(crate) importers: Option<Box<Sublist>>,
+    pub(crate) trace: Option<TraceDestination>,
     pub(crate) traffic: Traffic,
     pub(crate) conns: u32,
     pub(crate) slow_consumers: u64,
@@ -43,6 +52,7 @@ impl Account {
             mappings: None,
             imported: None,
             importers: None,
+            trace: None,
             traffic: Traffic::default(),
             conns: 0,
             slow_consumers: 0,

@@ -6,6 +6,8 @@ mod stream_imports;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+pub(crate) use account::TraceDestination;
+
 use crate::accounts::account::InstalledImports;
 use crate::collections::hash::Rng;
 use crate::collections::slab::Slab;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::connections::identity::RemoteServer;
 use crate::protocol::{ConnKind, ConnectOptions};
 use crate::subjects::permissions::Permissions;
 
@@ -86,6 +87,8 @@ pub struct Admission {
     pub connect_optional: bool,
     /// Rule for accepting the first CONNECT without the control plane.
     pub no_auth_rule: Option<Arc<NoAuthRule>>,
+    /// Set if the peer is another server.
+    pub remote: Option<Box<RemoteServer>>,
     /// For a leafnode connection, the remote server.
     pub leaf: LeafnodeInfo,
     /// For a route, the peer's support for origin clusters.
@@ -121,6 +124,7 @@ impl Default for Admission {
             no_auth_rule: None,
             kind: ConnKind::Client,
             route_accounts: RouteAccounts::All,
+            remote: None,
             leaf: LeafnodeInfo::default(),
             origin_support: OriginSupport::default(),
             peer_hash: Box::default(),

@@ -4,6 +4,7 @@ use crate::collections::hash::{seeded_state, BytesMap};
 use crate::connections::admission::{Admission, RouteAccounts};
 use crate::connections::gateway_state::GatewayState;
 use crate::connections::last_match::LastMatch;
+use crate::connections::link_trace::LinkTrace;
 use crate::monitoring::{AcceptInfo, ConnView, Traffic};
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
@@ -39,6 +40,8 @@ pub struct Conn {
     pub(crate) gateway: Option<Box<GatewayState>>,
     /// Maps reply subjects delivered to this connection back to their `_GR_.` form.
     pub(crate) gateway_replies: Option<Box<ReplyMap>>,
+    /// Set on a role link that has carried a traced message.
+    pub(crate) link_trace: Option<Box<LinkTrace>>,
     pub(crate) traffic: Traffic,
     /// Number of times this publisher was stalled by a slow subscriber.
     pub(super) stalls: u64,
@@ -91,6 +94,7 @@ impl Conn {
             leaf: None,
             gateway: None,
             gateway_replies: None,
+            link_trace: None,
             traffic: Traffic::default(),
             stalls: 0,
             accept_info: None,

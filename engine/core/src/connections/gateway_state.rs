@@ -33,6 +33,10 @@ impl AccountInterest {
 /// Per-connection gateway state.
 #[derive(Debug, Default)]
 pub(crate) struct GatewayState {
+    /// The remote cluster belongs to this cluster's meta group.
+    pub shares_meta_group: bool,
+    /// nats-server runs JetStream in the remote cluster, and natsfleet in this one.
+    pub serves_own_api: bool,
     /// Outbound only: all accounts are in interest-only mode.
     interest_only: bool,
     by_account: HashMap<u32, AccountInterest>,

@@ -5,7 +5,9 @@ mod anonymous_connect;
 mod conn;
 mod deferred_interest;
 mod gateway_state;
+mod identity;
 mod last_match;
+mod link_trace;
 mod output;
 mod permissions;
 mod protocol_trace;
@@ -29,6 +31,7 @@ pub use admission::{Admission, LeafnodeInfo, NoAuthRule, OriginSupport, RouteAcc
 pub use conn::Conn;
 pub(crate) use conn::{to_view, LeafnodeState};
 pub(crate) use gateway_state::GatewayState;
+pub use identity::RemoteServer;
 pub(crate) use output::{push_without_header, Output, LINK_PENDING_MAX, YIELD_BYTES};
 pub use permissions::is_reserved;
 pub(crate) use permissions::is_reserved_reply;

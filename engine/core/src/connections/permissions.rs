@@ -29,6 +29,11 @@ impl Connections {
             _ => errors::push_permissions_violation_for_publish(&mut text, subject),
         }
         self.send_err(slot, &text);
+        self.report_violation(slot, kind, subject);
+    }
+
+    /// Has the control plane log a denied publish.
+    pub(crate) fn report_violation(&mut self, slot: u32, kind: Violation, subject: &[u8]) {
         if let Some(conn) = self.slots.get(slot) {
             let cid = conn.admission.cid;
             self.events.push(Event::Violation {

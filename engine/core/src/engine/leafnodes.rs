@@ -90,13 +90,21 @@ impl Engine {
         account.traffic.in_bytes += bytes;
         let mappings = account.mappings.clone().filter(|mappings| mappings.matches(p.subject));
         if !self.check_leafnode_publish(slot, p.subject, now_ns) {
+            if let Some(tracing) = &mut self.tracing {
+                tracing.record_denial(p.subject);
+            }
             return;
         }
         let mut mapped = Vec::new();
         let (roll, rng) = (self.rng.below(100), &mut self.rng);
         let subject = match mappings.map(|m| m.apply(p.subject, roll, &mut |bound| rng.below(bound), &mut mapped)) {
             Some(Mapped::Dropped) => return,
-            Some(Mapped::Rewritten) => &mapped,
+            Some(Mapped::Rewritten) => {
+                if let Some(tracing) = &mut self.tracing {
+                    tracing.record_mapping(&mapped);
+                }
+                &mapped
+            }
             Some(Mapped::Unchanged) | None => p.subject,
         };
         if !subject::has_no_empty_token(subject) {

@@ -3,6 +3,7 @@
 use crate::engine::Engine;
 use crate::protocol::GatewayReply;
 use crate::routing::Matcher;
+use crate::subjects::reserved::{is_audited, SubjectScope};
 use crate::subjects::sublist::MatchResult;
 
 /// Ack subjects are unique per delivery, so they are not worth caching.
@@ -31,6 +32,7 @@ impl Engine {
         let transient = is_one_off || !force_cache && !account.match_cache.should_cache(subject);
         let mut matched = if transient { account.match_cache.recycle_transient() } else { MatchResult::default() };
         matched.scope = account.subject_scope(subject);
+        matched.audited = matched.scope == SubjectScope::Api && is_audited(subject);
         if let Some(reply) = GatewayReply::parse(subject).filter(|_| self.expects_gateway_replies()) {
             self.matcher().add_gateway_reply_targets(account_id, &reply, subject, &mut matched);
             return self.accounts.get_mut(account_id).map_or(u32::MAX, |a| a.match_cache.insert(subject, matched));

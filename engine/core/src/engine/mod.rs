@@ -14,6 +14,7 @@
 //! borrows from an input buffer is detached before that buffer is reused.
 
 mod accounts;
+mod api_requests;
 mod client_input;
 mod connections;
 mod gateways;
@@ -30,6 +31,7 @@ mod service_imports;
 mod streams;
 mod subscribe;
 mod timers;
+mod tracing;
 
 use crate::accounts::Accounts;
 use crate::cluster::{Gateways, Leafnodes, Routes};
@@ -40,6 +42,7 @@ use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::{BatchPublisher, MessageTrace, ServiceRequests};
 pub use crate::settings::Settings;
 
+pub use api_requests::LocalServer;
 pub use client_input::FeedResult;
 
 /// The sans-IO state machine that parses input, routes messages and queues output.
@@ -60,6 +63,10 @@ pub struct Engine {
     rng: Rng,
     /// Trace of the current message, if it requested one.
     tracing: Option<Box<MessageTrace>>,
+    last_trace_id: u64,
+    /// The requester, while a message is delivered through a service import.
+    imported_by: Option<service_imports::Requester>,
+    server: LocalServer,
     /// Reused to normalize the tail of a publish.
     scratch: Vec<u8>,
     /// Reused for the control line of a consumer delivery.
@@ -82,6 +89,9 @@ impl Engine {
             batch: BatchPublisher::default(),
             rng: Rng::new(seed),
             tracing: None,
+            last_trace_id: 0,
+            imported_by: None,
+            server: LocalServer::default(),
             scratch: Vec::new(),
             line: Vec::new(),
         }

@@ -7,8 +7,9 @@ use crate::connections::is_reserved_reply;
 use crate::engine::Engine;
 use crate::monitoring::Violation;
 use crate::protocol::client::Publish;
+use crate::protocol::trace_headers::TraceHeaders;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
-use crate::routing::{parse_trace_request, Dispatcher, MessageTrace, TraceRequest};
+use crate::routing::Dispatcher;
 use crate::subjects::mapping::Mapped;
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
@@ -32,16 +33,12 @@ impl Engine {
             self.conns.reject_publish(slot, Violation::Reply, p.reply);
             return;
         }
-        let request = p.header_bytes.and_then(|bytes| parse_trace_request(p.body.get(..bytes).unwrap_or(&[])));
-        if let Some(request) = request {
-            self.publish_traced(slot, p, request, buffer, now_ns);
-            return;
+        let trace = p.header_bytes.and_then(|bytes| TraceHeaders::scan(p.body.get(..bytes).unwrap_or(&[])));
+        if let Some(headers) = trace.filter(|headers| headers.destination.is_some() || account.trace.is_some()) {
+            return self.publish_traced(slot, p, headers, buffer, now_ns);
         }
         if conn.gateway_replies.is_some() {
-            if !self.publish_gateway_reply(slot, p, buffer, now_ns) {
-                self.map_and_publish(slot, p, buffer, now_ns);
-            }
-            return;
+            return self.publish_uncached(slot, p, buffer, now_ns);
         }
         let is_cached =
             conn.last_match.generation == account.match_cache.generation() && conn.last_match.subject() == p.subject;
@@ -59,6 +56,13 @@ impl Engine {
         self.map_and_publish(slot, p, buffer, now_ns);
     }
 
+    /// Publishes without consulting the connection's last match.
+    pub(super) fn publish_uncached(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
+        if !self.publish_gateway_reply(slot, p, buffer, now_ns) {
+            self.map_and_publish(slot, p, buffer, now_ns);
+        }
+    }
+
     /// Applies the account's mappings and publishes the message.
     fn map_and_publish(&mut self, slot: u32, p: &Publish<'_>, buffer: &[u8], now_ns: u64) {
         let Some(conn) = self.conns.get(slot) else { return };
@@ -71,7 +75,12 @@ impl Engine {
                 let rng = &mut self.rng;
                 match mappings.apply(p.subject, roll, &mut |bound| rng.below(bound), &mut mapped) {
                     Mapped::Unchanged => self.publish_as(slot, p, p.subject, false, buffer, now_ns),
-                    Mapped::Rewritten => self.publish_as(slot, p, &mapped, false, buffer, now_ns),
+                    Mapped::Rewritten => {
+                        if let Some(tracing) = &mut self.tracing {
+                            tracing.record_mapping(&mapped);
+                        }
+                        self.publish_as(slot, p, &mapped, false, buffer, now_ns)
+                    }
                     // Like nats-server, continue with an empty subject, which shows up in permission checks and
                     // no-responders replies.
                     Mapped::Dropped => self.publish_as(slot, p, b"", false, buffer, now_ns),
@@ -84,6 +93,9 @@ impl Engine {
     /// Publishes on the mapped subject: checks permissions, sends verbose and pedantic replies, and delivers.
     fn publish_as(&mut self, slot: u32, p: &Publish<'_>, subject: &[u8], cacheable: bool, buffer: &[u8], now_ns: u64) {
         if !self.conns.check_publish(slot, subject, now_ns) {
+            if let Some(tracing) = &mut self.tracing {
+                tracing.record_denial(subject);
+            }
             return;
         }
         let Some(conn) = self.conns.get(slot) else { return };
@@ -166,23 +178,36 @@ impl Engine {
         // A server without gateways can still receive `_GR_.` reply subjects from one that has them.
         let routed = self.expects_gateway_replies() || message.from_kind.is_server();
         if !routed || message.reply.is_empty() {
-            return self.fan_out(message, message, matched);
+            return self.dispatch(message, message, matched, None);
         }
         let local = message.strip_gateway_reply();
         let reply_prefix = self.gateways.reply_prefix_for(&self.accounts, &self.subs, message).to_vec();
         let outbound = Message { reply_prefix: &reply_prefix, ..*message };
-        self.fan_out(local.as_ref().unwrap_or(&outbound), &outbound, matched)
+        self.dispatch(local.as_ref().unwrap_or(&outbound), &outbound, matched, None)
     }
 
-    /// Delivers `local` to local subscribers and `message` to other servers.
-    fn fan_out(&mut self, local: &Message<'_>, message: &Message<'_>, matched: u32) -> (u64, bool) {
+    /// Delivers `local` to local subscribers and `message` to other servers. `requester` is set once the client of an API
+    /// request has been identified.
+    pub(super) fn dispatch(
+        &mut self,
+        local: &Message<'_>,
+        message: &Message<'_>,
+        match_id: u32,
+        requester: Option<&[u8]>,
+    ) -> (u64, bool) {
         let Self { conns, accounts, subs, leafnodes, jetstream, router, rng, tracing, line, .. } = self;
+        if let Some(tracing) = tracing {
+            tracing.enter(accounts, message.account, message.subject);
+        }
         let Some(account) = accounts.get_mut(message.account) else { return (0, false) };
-        let Some(matched) = account.match_cache.get(matched).filter(|matched| matched.scope.admits(local)) else {
+        let Some(matched) = account.match_cache.get(match_id).filter(|matched| matched.scope.admits(local)) else {
             return (0, false);
         };
-
+        if matched.audited && requester.is_none() && !router.is_jetstream_node() {
+            return self.dispatch_api_request(local, message, match_id);
+        }
         let sent = Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line)
+            .on_behalf_of(requester)
             .fan_out(local, message, matched, rng);
         account.traffic.out_msgs += sent.out_msgs;
         account.traffic.out_bytes += sent.out_bytes;
@@ -276,18 +301,5 @@ impl Engine {
         }
         self.run_deferred();
         delivered
-    }
-
-    fn publish_traced(&mut self, slot: u32, p: &Publish<'_>, request: TraceRequest, buffer: &[u8], now_ns: u64) {
-        if !self.conns.check_publish(slot, request.destination(), now_ns) {
-            return;
-        }
-        let Some(origin_account) = self.conns.get(slot).map(|conn| conn.admission.account) else { return };
-        self.tracing = Some(Box::new(MessageTrace::new(&request, origin_account, p.subject)));
-        self.map_and_publish(slot, p, buffer, now_ns);
-        let Some(tracing) = self.tracing.take() else { return };
-
-        let Some(conn) = self.conns.get(slot) else { return };
-        self.conns.emit(tracing.into_event(&self.accounts, conn, request, p));
     }
 }

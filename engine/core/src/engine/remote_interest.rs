@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::errors::{self, CloseReason};
+use crate::role_link::supercluster::{mark_shared_gateways, reveals_meta_group};
 use crate::subjects::permissions::Permissions;
 use crate::subjects::reserved::{SubjectScope, THROTTLE_QUEUE};
 use crate::subjects::subject;
@@ -54,7 +55,9 @@ impl Engine {
         let scope =
             account_id.and_then(|n| self.accounts.get(n)).map_or(SubjectScope::Open, |a| a.subject_scope(subject));
         let may_throttle = kind.is_role_link() || self.conns.get(slot).is_some_and(|conn| conn.admission.natsfleet);
-        if !scope.includes(kind) || (!may_throttle && queue.is_some_and(|(name, _)| name == THROTTLE_QUEUE)) {
+        let is_extension =
+            queue.is_some_and(|(name, _)| name == THROTTLE_QUEUE) || (scope.is_internal() && kind.is_gateway());
+        if !scope.includes(kind) || (is_extension && !may_throttle) {
             return;
         }
         let Self { conns, accounts, subs, .. } = self;
@@ -107,6 +110,9 @@ impl Engine {
         }
         if before == 0 {
             self.gateways.count_peer_interest(&mut self.conns, &self.accounts, slot, interest, true);
+        }
+        if reveals_meta_group(subject) {
+            mark_shared_gateways(&mut self.conns, &mut self.accounts, &self.subs, self.gateways.outbound(), account_id);
         }
     }
 

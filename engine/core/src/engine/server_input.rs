@@ -2,12 +2,15 @@
 
 use crate::engine::client_input::{ConnectCheck, FeedResult};
 use crate::engine::remote_interest::is_valid_interest;
+use crate::engine::tracing::may_be_traced;
 use crate::engine::Engine;
 use crate::monitoring::Event;
 use crate::protocol::client::Limits;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::{next_frame, Dialect, Frame, Parsed, RoutedMessage};
 use crate::protocol::{push_tail, ConnKind, Message};
+use crate::role_link::supercluster::is_served_at_origin;
+use crate::role_link::trace::CONTROL_PREFIX;
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
 
@@ -72,6 +75,9 @@ impl Engine {
         let (cid, kind, leaf) = (conn.admission.cid, conn.kind, conn.kind.is_leaf());
         match frame {
             Frame::Connect(json) if !conn.is_authenticated() => self.handle_connect(slot, json, now_ns),
+            Frame::Message(message) if may_be_traced(conn, &message) => {
+                self.publish_traced_from_server(slot, &message, buffer, now_ns)
+            }
             Frame::Message(message) if leaf => self.publish_from_leafnode(slot, &message, buffer, now_ns),
             Frame::Message(message) if kind == ConnKind::JetStream => {
                 let mut receivers = 0;
@@ -82,6 +88,7 @@ impl Engine {
                 self.jetstream.record_delivery(&mut self.conns, message.reply, receivers);
             }
             Frame::Message(message) => drop(self.publish_routed(slot, &message, buffer, now_ns)),
+            Frame::Control(line) if line.starts_with(CONTROL_PREFIX) => self.handle_trace_control(slot, line, now_ns),
             Frame::Control(line) if kind == ConnKind::JetStream => {
                 if let Some(draining) = self.jetstream.handle_control(&mut self.conns, slot, line, now_ns) {
                     self.drain_interest(slot, draining.account, draining.subject);
@@ -158,9 +165,10 @@ impl Engine {
     }
 
     /// Publishes a message that came over a route, a gateway or a role link. Returns the number of receivers.
-    fn publish_routed(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) -> u64 {
+    pub(super) fn publish_routed(&mut self, slot: u32, p: &RoutedMessage<'_>, buffer: &[u8], now_ns: u64) -> u64 {
         let Some(conn) = self.conns.get_mut(slot) else { return 0 };
         let (bytes, from_cid, from_kind) = (p.body.len() as u64, conn.admission.cid, conn.kind);
+        let is_foreign_gateway = from_kind.is_gateway() && !conn.admission.natsfleet;
         conn.traffic.in_msgs += 1;
         conn.traffic.in_bytes += bytes;
         let counted = u64::from(!from_kind.is_role_link());
@@ -180,6 +188,12 @@ impl Engine {
         let Some(entry) = self.accounts.get_mut(account) else { return 0 };
         entry.traffic.in_msgs += counted;
         entry.traffic.in_bytes += bytes;
+        if is_foreign_gateway && entry.subject_scope(p.subject).is_internal() {
+            return 0;
+        }
+        if from_kind.is_gateway() && is_served_at_origin(&self.conns, self.gateways.outbound(), slot, p.subject) {
+            return 0;
+        }
         let cluster = self.leafnodes.intern_origin(p.origin).unwrap_or(0);
         if cached.is_none() && !subject::has_no_empty_token(p.subject) {
             return 0;

@@ -4,16 +4,19 @@
 //! the exporter. The control plane has already checked imports against exports and for cycles, so the engine does not
 //! represent exports.
 
+mod fast_batch;
 mod latency;
 mod request_info;
 mod responses;
 
 use std::fmt;
 
+pub use fast_batch::imported_batch_reply;
+pub(crate) use fast_batch::{headers_for_stream, push_batch_reply};
 pub(crate) use latency::sample_request;
 pub use latency::{LatencySample, LatencySpec, Outcome, Sampling};
 pub(crate) use request_info::{
-    push_request_info, request_info_json, with_request_info, without_request_info, RequestInfo,
+    push_request_info, request_info_json, request_info_line, with_request_info, without_request_info, RequestInfo,
 };
 pub(crate) use responses::{PendingResponse, ResponseId, ResponseTable};
 

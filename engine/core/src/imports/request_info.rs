@@ -48,6 +48,11 @@ pub(crate) fn push_request_info(out: &mut Vec<u8>, info: &RequestInfo<'_>) {
     out.extend_from_slice(b"}\r\n");
 }
 
+/// Returns the header line with this JSON value.
+pub(crate) fn request_info_line(json: &[u8]) -> Vec<u8> {
+    [NAME, b": ", json, b"\r\n"].concat()
+}
+
 /// Returns the JSON value of the header line.
 pub(crate) fn request_info_json(line: &[u8]) -> &[u8] {
     line.get(NAME.len() + 2..line.len().saturating_sub(2)).unwrap_or(&[])

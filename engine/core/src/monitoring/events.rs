@@ -1,8 +1,9 @@
 //! Events from the engine to the control plane.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::imports::{LatencySample, Outcome};
+use crate::monitoring::message_trace::{TraceOrigin, TraceStep};
 use crate::monitoring::totals::Traffic;
 use crate::monitoring::views::{AcceptInfo, SubView};
 use crate::protocol::errors::CloseReason;
@@ -27,49 +28,6 @@ pub enum Direction {
     Out,
     /// An internal operation, with nothing on the wire.
     Internal,
-}
-
-/// One step in the path of a traced message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum TraceStep {
-    /// Delivery to a subscription.
-    Egress {
-        /// Client ID; 0 for the control plane.
-        cid: u64,
-        /// Account ID, if the delivery went through an import.
-        account: Option<u32>,
-        /// Subscription subject, in the namespace of the account where the message was matched.
-        subject: Box<[u8]>,
-        /// Queue group, or empty.
-        queue: Box<[u8]>,
-    },
-    /// The message passed through a stream export.
-    StreamExport {
-        /// ID of the importing account.
-        account: u32,
-        /// Subject in the importing account.
-        to: Box<[u8]>,
-    },
-    /// The message passed through a service import.
-    ServiceImport {
-        /// ID of the exporting account.
-        account: u32,
-        /// Subject in the importing account.
-        from: Box<[u8]>,
-        /// Subject in the exporting account.
-        to: Box<[u8]>,
-    },
-}
-
-impl TraceStep {
-    fn bytes(&self) -> usize {
-        let string_bytes = match self {
-            Self::Egress { subject, queue, .. } => subject.len() + queue.len(),
-            Self::StreamExport { to, .. } => to.len(),
-            Self::ServiceImport { from, to, .. } => from.len() + to.len(),
-        };
-        string_bytes + 64
-    }
 }
 
 /// The client that responded to a latency-tracked request.
@@ -178,24 +136,21 @@ pub enum Event {
         /// Header and payload.
         body: Box<[u8]>,
     },
-    /// A message trace has completed.
+    /// Another process of this node has reported its part of a message trace.
+    TraceReport {
+        /// ID of an earlier `MessageTrace`.
+        id: u64,
+        /// The steps, as a JSON array.
+        steps: Box<[u8]>,
+    },
+    /// This process has routed a traced message.
     MessageTrace {
-        /// Client ID of the publisher.
-        cid: u64,
-        /// The publisher's account ID.
-        account: u32,
-        /// Subject on which to publish the trace event.
-        destination: Box<[u8]>,
-        /// Subject as published.
-        subject: Box<[u8]>,
-        /// Subject after mapping.
-        mapped: Box<[u8]>,
-        /// Header block.
-        header: Box<[u8]>,
-        /// Size of headers plus payload.
-        bytes: usize,
-        /// The event may be compressed.
-        gzip: bool,
+        /// Trace ID.
+        id: u64,
+        /// The source of the message.
+        origin: TraceOrigin,
+        /// Number of `TraceReport` events to expect.
+        awaited: u32,
         /// The message's path, in order.
         steps: Vec<TraceStep>,
         /// Number of steps dropped over the limit.
@@ -269,10 +224,10 @@ impl Event {
         match self {
             Self::Info { json, .. } => json.len(),
             Self::Deliver { subject, reply, body, .. } => subject.len() + reply.len() + body.len(),
-            Self::MessageTrace { destination, subject, mapped, header, steps, .. } => {
-                let step_bytes: usize = steps.iter().map(TraceStep::bytes).sum();
-                destination.len() + subject.len() + mapped.len() + header.len() + step_bytes
+            Self::MessageTrace { origin, steps, .. } => {
+                origin.bytes() + steps.iter().map(TraceStep::bytes).sum::<usize>()
             }
+            Self::TraceReport { steps, .. } => steps.len(),
             Self::Violation { subject, queue, sid, .. } => subject.len() + queue.len() + sid.len(),
             Self::AutoUnsubscribed { sid, .. } => sid.len(),
             Self::SlowConsumer { text, .. } => text.len(),
@@ -299,6 +254,8 @@ impl Event {
 pub struct EventQueue {
     reliable: VecDeque<Event>,
     droppable: VecDeque<Event>,
+    /// Queued deliveries and their bytes, by account.
+    deliveries: BTreeMap<u32, (usize, usize)>,
     droppable_max: usize,
     droppable_bytes: usize,
     droppable_bytes_max: usize,
@@ -315,6 +272,7 @@ impl EventQueue {
         Self {
             reliable: VecDeque::new(),
             droppable: VecDeque::new(),
+            deliveries: BTreeMap::new(),
             droppable_max,
             droppable_bytes: 0,
             droppable_bytes_max,
@@ -345,6 +303,17 @@ impl EventQueue {
                 self.dropped += 1;
             }
             _ => {
+                if let Event::Deliver { account, .. } = event {
+                    // An account cannot fill the last eighth, which keeps the other accounts served during its burst.
+                    let (count, bytes) = self.deliveries.entry(account).or_default();
+                    if *count > self.droppable_max - self.droppable_max / 8
+                        || *bytes > self.droppable_bytes_max - self.droppable_bytes_max / 8
+                    {
+                        self.dropped += 1;
+                        return;
+                    }
+                    (*count, *bytes) = (*count + 1, *bytes + event.payload_bytes());
+                }
                 self.droppable_bytes += event.payload_bytes();
                 self.droppable.push_back(event);
             }
@@ -361,6 +330,10 @@ impl EventQueue {
         }
         let event = self.droppable.pop_front()?;
         self.droppable_bytes -= event.payload_bytes();
+        if let Event::Deliver { account, .. } = event {
+            let (count, bytes) = self.deliveries.entry(account).or_default();
+            (*count, *bytes) = (*count - 1, *bytes - event.payload_bytes());
+        }
         Some(event)
     }
 
@@ -422,6 +395,25 @@ mod tests {
             header_bytes: 0,
             body,
         }
+    }
+
+    #[test]
+    fn one_account_cannot_fill_the_queue() {
+        let delivery = |account| Event::Deliver {
+            tag: 0,
+            account,
+            from: 0,
+            subject: [].into(),
+            reply: [].into(),
+            header_bytes: 0,
+            body: [].into(),
+        };
+        let mut queue = EventQueue::new(16, 1 << 20);
+        (0..100).for_each(|_| queue.push(delivery(1)));
+        queue.push(delivery(2));
+        assert_eq!(std::iter::from_fn(|| queue.pop()).last(), Some(delivery(2)));
+        queue.push(delivery(1));
+        assert_eq!(queue.pop(), Some(delivery(1)));
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! The data that the engine reports to the control plane: events, counters and views.
 
 mod events;
+mod message_trace;
 mod totals;
 mod views;
 
-pub use events::{Direction, Event, EventQueue, Responder, TraceStep, Violation};
+pub use events::{Direction, Event, EventQueue, Responder, Violation};
+pub use message_trace::{TraceIngress, TraceOrigin, TraceStep, TracedConn};
 pub use totals::{CountsByKind, Totals, Traffic};
 pub use views::{
     AcceptInfo, AccountView, ConnView, GatewayAccountView, InterestMode, PendingRequestView, PublishOutcome, Receiver,

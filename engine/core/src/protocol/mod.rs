@@ -8,6 +8,8 @@ pub mod errors;
 mod gateway_reply;
 mod message;
 pub(crate) mod quote;
+pub(crate) mod requester_header;
+mod rewrite;
 pub mod server;
 pub mod trace_headers;
 

@@ -55,16 +55,18 @@ impl TraceHeaders {
     /// Parses a header block. Returns `None` if it has neither a trace destination nor a sampled `traceparent`.
     #[inline]
     pub fn scan(block: &[u8]) -> Option<Self> {
-        if !block.starts_with(PREAMBLE) {
-            return None;
-        }
-        let may_trace =
-            memchr::memchr_iter(b'\n', block).any(|end| block.get(end + 1..).is_some_and(may_request_trace));
-        if may_trace {
+        if Self::may_request_trace(block) {
             parse(block)
         } else {
             None
         }
+    }
+
+    /// Returns false if `scan` would certainly find nothing.
+    #[inline]
+    pub(crate) fn may_request_trace(block: &[u8]) -> bool {
+        block.starts_with(PREAMBLE)
+            && memchr::memchr_iter(b'\n', block).any(|end| block.get(end + 1..).is_some_and(may_request_trace))
     }
 }
 
@@ -194,6 +196,24 @@ pub fn remove_header(block: &[u8], name: &[u8], out: &mut Vec<u8>) -> bool {
     }
     out.extend_from_slice(block.get(copied..).unwrap_or(&[]));
     copied > 0
+}
+
+/// Returns the block with its trace destination replaced in place, or appended if it has none.
+pub(crate) fn with_destination(block: &[u8], destination: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    match parse(block).and_then(|headers| headers.destination) {
+        Some(range) => {
+            out.extend_from_slice(block);
+            out.splice(range, destination.iter().copied());
+        }
+        None => set_header(block, DESTINATION, destination, &mut out),
+    }
+    out
+}
+
+/// Returns a block for which no server starts a trace.
+pub(crate) fn with_trace_disabled(block: &[u8]) -> Vec<u8> {
+    with_destination(block, DISABLED)
 }
 
 /// Returns true if a block has no headers or status and can be omitted.

@@ -14,6 +14,7 @@ use crate::role_link::stream_input::{
     Capacity, Intake, Record, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
 };
 use crate::role_link::stream_output::{decode_messages, MessageWriter, OutgoingMessage};
+use crate::role_link::trace::{TraceControl, REPORT_ACCOUNT};
 use crate::subjects::reserved::{is_delivery, THROTTLE_QUEUE};
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
@@ -140,6 +141,10 @@ impl RouterLink {
                 if let Some(address) = address_of(accounts, record.account, record.subject, None) {
                     self.send_to_router(conns, &Control::Probe { id: record.watch, address }.encode());
                 }
+                continue;
+            }
+            if record.account == REPORT_ACCOUNT {
+                self.send_to_router(conns, &TraceControl::Report { id: record.watch, steps: record.payload }.encode());
                 continue;
             }
             let borrows = record.tail.len() >= BORROW_MIN;

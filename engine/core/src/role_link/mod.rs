@@ -8,6 +8,8 @@ mod jetstream_side;
 mod router_side;
 pub mod stream_input;
 pub mod stream_output;
+pub(crate) mod supercluster;
+pub mod trace;
 pub(crate) mod watches;
 
 pub(crate) use jetstream_side::RouterLink;

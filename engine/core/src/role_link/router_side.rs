@@ -179,8 +179,8 @@ impl JetStreamLink {
     #[cold]
     pub(crate) fn throttle(&mut self, conns: &mut Connections, message: &Message<'_>) {
         let Some((conn, output)) = conns.writable(message.from) else { return };
-        // Never throttle role links or natsfleet routes, which carry Raft traffic. The remote router throttles the
-        // publisher.
+        // Never throttle role links or natsfleet routes and gateways, which carry Raft traffic. The remote router
+        // throttles the publisher.
         if conn.kind.is_in_node() || conn.admission.natsfleet {
             return;
         }

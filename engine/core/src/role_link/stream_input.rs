@@ -7,6 +7,8 @@
 //! Integers are little-endian, and `length` counts the bytes after it. A record is copied once and needs no allocation
 //! of its own. The buffer is bounded; publishes that do not fit are rejected so that the publisher can be notified.
 
+use crate::role_link::trace::TRACED_PUBLISH;
+
 /// Size of the fixed record header.
 pub const HEADER_BYTES: usize = 20;
 
@@ -142,7 +144,9 @@ impl Intake {
     pub(crate) fn enqueue(&mut self, account: u32, record: &Record<'_>) {
         let kind = record.tag & ((1 << KIND_BITS) - 1);
         match kind {
-            PUBLISH if self.capacity.publishes == 0 || record.bytes() + PACKET_RESERVE_BYTES > self.capacity.bytes => {
+            PUBLISH | TRACED_PUBLISH
+                if self.capacity.publishes == 0 || record.bytes() + PACKET_RESERVE_BYTES > self.capacity.bytes =>
+            {
                 self.rejected.push((account, record.reply.into()));
                 return;
             }
@@ -151,7 +155,7 @@ impl Intake {
         }
         if record.push(&mut self.bytes) {
             self.capacity.bytes = self.capacity.bytes.saturating_sub(record.bytes());
-            if kind == PUBLISH {
+            if matches!(kind, PUBLISH | TRACED_PUBLISH) {
                 self.publishes += 1;
                 self.capacity.publishes -= 1;
             }

@@ -55,6 +55,12 @@ pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget,
     if conn.closing.is_some() || is_echo || (peer.cluster != 0 && peer.cluster == message.cluster) {
         return false;
     }
+    is_permitted(conn, prefix)
+}
+
+/// Returns false if leafnode permissions deny the subject in `prefix`.
+#[inline]
+pub(crate) fn is_permitted(conn: &Conn, prefix: &[u8]) -> bool {
     let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| conn.kind.is_leaf()) else { return true };
     let subject = prefix.get(b"LMSG ".len()..prefix.len().saturating_sub(1)).unwrap_or(&[]);
     permissions.can_subscribe(subject, None) || subject.starts_with(b"_R_.")

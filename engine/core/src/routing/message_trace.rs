@@ -1,143 +1,181 @@
-//! Message tracing (`Nats-Trace-Dest`).
-//!
-//! The engine records the subscriptions that received, or would have received, a traced message. The control plane
-//! publishes the trace event.
+//! Records the path of a traced message through one process. `engine::tracing` starts and ends the trace.
+
+use std::sync::Arc;
 
 use crate::accounts::Accounts;
 use crate::connections::{Conn, Sub};
-use crate::monitoring::{Event, TraceStep};
-use crate::protocol::client::Publish;
-use crate::protocol::trace_headers::{Encoding, TraceHeaders};
-use crate::subjects::subject;
+use crate::imports::Imports;
+use crate::monitoring::{Event, TraceIngress, TraceOrigin, TraceStep};
+use crate::protocol::errors;
+use crate::role_link::trace::TraceContext;
 
 /// Maximum steps per trace. Further steps are only counted.
 const STEPS_MAX: usize = 1024;
 
-/// Trace options from a message's headers.
-pub(crate) struct TraceRequest {
-    destination: Box<[u8]>,
-    trace_only: bool,
-    encoding: Option<Encoding>,
-}
-
-impl TraceRequest {
-    pub(crate) fn destination(&self) -> &[u8] {
-        &self.destination
-    }
+/// An account that imports the current subject as a stream.
+#[derive(Debug)]
+struct Importer {
+    account: u32,
+    name: Box<[u8]>,
+    imports: Arc<Imports>,
 }
 
 /// The trace of the message being delivered.
 #[derive(Debug)]
 pub(crate) struct MessageTrace {
+    id: u64,
     /// Record the path without delivering the message.
     pub trace_only: bool,
-    /// Subject after mapping.
-    mapped: Box<[u8]>,
-    origin_account: u32,
-    current_account: u32,
+    /// The subject that reaches the trace's subscriber from the current account.
+    pub destination: Box<[u8]>,
+    origin: TraceOrigin,
+    /// The received `Nats-Trace-Hop`, which prefixes those that are sent.
+    hop: Box<[u8]>,
+    /// Hop numbers used by this node so far.
+    hops: u32,
+    /// Reports to expect from other roles or from a stream.
+    awaited: u32,
+    account: u32,
+    importers: Vec<Importer>,
     steps: Vec<TraceStep>,
     omitted: usize,
-    /// Deliveries through stream imports: step index, exporting account and exported subject.
-    imported_steps: Vec<(usize, u32, Box<[u8]>)>,
 }
 
 impl MessageTrace {
-    pub(crate) fn new(request: &TraceRequest, origin_account: u32, subject: &[u8]) -> Self {
+    /// Starts the trace of a message that enters the node.
+    pub(crate) fn at_ingress(context: TraceContext, ingress: TraceIngress, hop: &[u8]) -> Self {
+        let destination = ingress.destination.clone();
+        Self { destination, hop: hop.into(), ..Self::new(context, TraceOrigin::Ingress(Box::new(ingress)), 0) }
+    }
+
+    /// Starts a trace for which the node has already used `hops` hop numbers.
+    pub(crate) fn new(context: TraceContext, origin: TraceOrigin, hops: u32) -> Self {
         Self {
-            trace_only: request.trace_only,
-            mapped: subject.into(),
-            origin_account,
-            current_account: origin_account,
+            id: context.id,
+            trace_only: context.trace_only,
+            destination: Box::default(),
+            origin,
+            hop: Box::default(),
+            hops,
+            awaited: 0,
+            account: 0,
+            importers: Vec::new(),
             steps: Vec::new(),
             omitted: 0,
-            imported_steps: Vec::new(),
         }
     }
 
     /// Records that delivery is starting in `account`.
-    pub(crate) fn enter(&mut self, account: u32, subject: &[u8]) {
-        self.current_account = account;
-        if account == self.origin_account && self.steps.is_empty() {
-            self.mapped = subject.into();
+    #[cold]
+    pub(crate) fn enter(&mut self, accounts: &Accounts, account: u32, subject: &[u8]) {
+        self.account = account;
+        self.importers.clear();
+        accounts.for_each_importer(account, subject, |importer, _| {
+            self.importers.extend(accounts.get(importer).and_then(|entry| {
+                let imports = Arc::clone(&entry.imported.as_ref()?.imports);
+                Some(Importer { account: importer, name: entry.name.clone(), imports })
+            }));
+        });
+    }
+
+    pub(crate) fn record_mapping(&mut self, subject: &[u8]) {
+        if let TraceOrigin::Ingress(ingress) = &mut self.origin {
+            ingress.mapped = subject.into();
         }
     }
 
-    /// Records delivery to a subscription. `subject` is the subject in the current account; `delivered` is the one that
-    /// the subscriber sees after any stream import.
-    pub(crate) fn record_egress(&mut self, cid: u64, sub: &Sub, subject: &[u8], delivered: &[u8]) {
-        if sub.account != self.current_account {
-            self.push(TraceStep::StreamExport { account: sub.account, to: delivered.into() });
-            self.imported_steps.push((self.steps.len(), self.current_account, subject.into()));
+    /// Records that the sender may not publish to `subject`.
+    pub(crate) fn record_denial(&mut self, subject: &[u8]) {
+        if let TraceOrigin::Ingress(ingress) = &mut self.origin {
+            let mut text = Vec::new();
+            errors::push_permissions_violation_for_publish(&mut text, subject);
+            ingress.conn.error = String::from_utf8_lossy(&text).into_owned();
         }
-        let account =
-            Some(sub.account).filter(|&account| account != self.origin_account || sub.account != self.current_account);
-        let queue = sub.queue.clone().unwrap_or_default();
-        self.push(TraceStep::Egress { cid, account, subject: sub.subject.clone(), queue });
+    }
+
+    /// Records delivery to a subscription, or the `error` that prevented it. `subject` is the subject in the current
+    /// account; `delivered` is the one that the subscriber sees after any stream import.
+    #[cold]
+    pub(crate) fn record_egress(&mut self, conn: &Conn, sub: &Sub, subject: &[u8], delivered: &[u8], error: &str) {
+        if conn.kind.is_in_node() {
+            return;
+        }
+        let filter = match sub.account == self.account {
+            true => Some(sub.subject.clone()),
+            false => self.record_stream_export(sub.account, subject, delivered, &sub.subject),
+        };
+        let Some(subject) = filter else { return };
+        let (conn, queue) = (conn.traced(error), sub.queue.clone().unwrap_or_default());
+        self.push(TraceStep::Egress { conn, account: Some(sub.account), subject, queue, hop: Box::default() });
+    }
+
+    /// Records that `importer` receives `subject` as `to`. If the import allows tracing, returns the importer's
+    /// `filter` in the exporter's namespace.
+    pub(crate) fn record_stream_export(
+        &mut self,
+        importer: u32,
+        subject: &[u8],
+        to: &[u8],
+        filter: &[u8],
+    ) -> Option<Box<[u8]>> {
+        self.push(TraceStep::StreamExport { account: importer, to: to.into() });
+        let importer = self.importers.iter().find(|entry| entry.account == importer)?;
+        importer.imports.traced_subscription(self.account, subject, filter).map(Into::into)
+    }
+
+    /// Returns the ID of the named account if it imports the current subject.
+    pub(crate) fn importer_named(&self, name: &[u8]) -> Option<u32> {
+        self.importers.iter().find(|importer| *importer.name == *name).map(|importer| importer.account)
+    }
+
+    /// Records forwarding to another server, or the `error` that prevented it.
+    pub(crate) fn record_forward(&mut self, conn: &Conn, hop: &[u8], error: &str) {
+        self.hops += u32::from(!hop.is_empty());
+        self.push(TraceStep::Egress {
+            conn: conn.traced(error),
+            account: conn.kind.is_leaf().then_some(conn.admission.account),
+            subject: Box::default(),
+            queue: Box::default(),
+            hop: hop.into(),
+        });
     }
 
     pub(crate) fn record_service_import(&mut self, account: u32, from: &[u8], to: &[u8]) {
         self.push(TraceStep::ServiceImport { account, from: from.into(), to: to.into() });
     }
 
+    /// Returns the `Nats-Trace-Hop` for the next server.
+    pub(crate) fn next_hop(&self) -> Vec<u8> {
+        let separator: &[u8] = if self.hop.is_empty() { b"" } else { b"." };
+        [&self.hop, separator, (self.hops + 1).to_string().as_bytes()].concat()
+    }
+
+    pub(crate) fn hops(&self) -> u32 {
+        self.hops
+    }
+
+    /// Returns the context for a role or stream, which must answer it with one report.
+    pub(crate) fn await_report(&mut self) -> TraceContext {
+        self.awaited += 1;
+        TraceContext { id: self.id, trace_only: self.trace_only }
+    }
+
+    /// Whether the trace continues in another server, role or stream.
+    pub(crate) fn is_handed_on(&self) -> bool {
+        self.hops > 0 || self.awaited > 0
+    }
+
     fn push(&mut self, step: TraceStep) {
-        if self.steps.len() < STEPS_MAX {
+        // A tool needs every hop to link the events of other servers.
+        if self.steps.len() < STEPS_MAX || matches!(&step, TraceStep::Egress { hop, .. } if !hop.is_empty()) {
             self.steps.push(step);
         } else {
             self.omitted += 1;
         }
     }
 
-    /// Completes the trace of a message that `conn` published.
-    pub(crate) fn into_event(
-        mut self,
-        accounts: &Accounts,
-        conn: &Conn,
-        request: TraceRequest,
-        p: &Publish<'_>,
-    ) -> Event {
-        self.filter_imported_steps(accounts);
-        Event::MessageTrace {
-            cid: conn.admission.cid,
-            account: conn.admission.account,
-            destination: request.destination,
-            subject: p.subject.into(),
-            mapped: self.mapped,
-            header: p.body.get(..p.header_bytes.unwrap_or(0)).unwrap_or(&[]).into(),
-            bytes: p.body.len(),
-            gzip: request.encoding == Some(Encoding::Gzip),
-            steps: self.steps,
-            omitted: self.omitted,
-        }
+    pub(crate) fn into_event(self) -> Event {
+        let Self { id, origin, awaited, steps, omitted, .. } = self;
+        Event::MessageTrace { id, origin, awaited, steps, omitted }
     }
-
-    /// Removes deliveries through stream imports that do not allow tracing, and maps the other subscriptions into the
-    /// exporter's namespace.
-    fn filter_imported_steps(&mut self, accounts: &Accounts) {
-        for (at, exporter, subject) in std::mem::take(&mut self.imported_steps).into_iter().rev() {
-            let Some(TraceStep::Egress { account: Some(importer), subject: local, .. }) = self.steps.get_mut(at) else {
-                continue;
-            };
-            let imported = accounts.get(*importer).and_then(|account| account.imported.as_ref());
-            let allowed = imported.and_then(|imported| imported.imports.traced_subscription(exporter, &subject, local));
-            match allowed {
-                Some(remote) => *local = remote.into(),
-                None => {
-                    self.steps.remove(at);
-                }
-            }
-        }
-    }
-}
-
-/// Parses the trace headers. Returns `None` if the destination is invalid, tracing is disabled or the server-only
-/// origin header is present.
-pub(crate) fn parse_trace_request(block: &[u8]) -> Option<TraceRequest> {
-    let headers = TraceHeaders::scan(block)?;
-    let destination = block.get(headers.destination?)?;
-    let valid = subject::is_valid_literal(destination) && headers.origin_account.is_none() && !headers.disabled;
-    valid.then(|| TraceRequest {
-        destination: destination.into(),
-        trace_only: headers.only,
-        encoding: headers.accept_encoding,
-    })
 }

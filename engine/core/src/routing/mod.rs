@@ -10,6 +10,6 @@ mod service_requests;
 
 pub(crate) use dispatcher::Dispatcher;
 pub(crate) use matcher::Matcher;
-pub(crate) use message_trace::{parse_trace_request, MessageTrace, TraceRequest};
+pub(crate) use message_trace::MessageTrace;
 pub(crate) use publish_batch::BatchPublisher;
 pub(crate) use service_requests::{report_latency, ServiceRequests};

@@ -3,14 +3,16 @@
 use crate::protocol::ConnKind;
 use crate::protocol::Message;
 
-/// Prefix of internal traffic in the system account. It stays within the cluster and ignores cluster permissions. The
-/// control plane defines the individual subjects.
+/// Prefix of internal traffic in the system account. It crosses routes and natsfleet gateways and ignores cluster
+/// permissions. The control plane defines the individual subjects.
 pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
 /// Internal traffic that stays within the node.
 pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
 /// Interest with this queue name receives nothing. It asks routers to slow down the publishers of its subject.
 pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
 
+/// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
+const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
 const FLOW_CONTROL_PREFIX: &[u8] = b"$JS.FC.";
 const SNAPSHOT_ACK_PREFIX: &[u8] = b"$JS.SNAPSHOT.ACK.";
@@ -23,6 +25,8 @@ pub enum SubjectScope {
     Open,
     /// A JetStream API subject: anything but the output of a stream.
     Api,
+    /// Only messages from the roles of this cluster or, through a natsfleet gateway, of another.
+    Supercluster,
     /// Only messages from the roles of this cluster.
     Cluster,
     /// Only messages from the roles of this node.
@@ -35,7 +39,8 @@ impl SubjectScope {
     pub(crate) fn classify(system: bool, subject: &[u8]) -> Self {
         match subject.first() {
             Some(b'$') if system && subject.starts_with(NODE_PREFIX) => Self::Node,
-            Some(b'$') if system && subject.starts_with(CLUSTER_PREFIX) => Self::Cluster,
+            Some(b'$') if system && subject == CLUSTER_HELLO => Self::Cluster,
+            Some(b'$') if system && subject.starts_with(CLUSTER_PREFIX) => Self::Supercluster,
             Some(b'$') if is_api(subject) => Self::Api,
             _ => Self::Open,
         }
@@ -43,13 +48,18 @@ impl SubjectScope {
 
     #[inline]
     pub(crate) fn is_internal(self) -> bool {
-        matches!(self, Self::Cluster | Self::Node)
+        matches!(self, Self::Supercluster | Self::Cluster | Self::Node)
     }
 
     /// Whether a connection of this kind may send and receive on the subject.
     #[inline]
     pub(crate) fn includes(self, kind: ConnKind) -> bool {
-        !self.is_internal() || kind.is_in_node() || (self == Self::Cluster && kind == ConnKind::Route)
+        match self {
+            Self::Open | Self::Api => true,
+            Self::Supercluster => kind.is_in_node() || kind == ConnKind::Route || kind.is_gateway(),
+            Self::Cluster => kind.is_in_node() || kind == ConnKind::Route,
+            Self::Node => kind.is_in_node(),
+        }
     }
 
     #[inline]
@@ -57,7 +67,7 @@ impl SubjectScope {
         match self {
             Self::Open => true,
             Self::Api => !message.is_stream_output && !is_stream_reply(message.reply),
-            Self::Cluster | Self::Node => self.includes(message.from_kind),
+            Self::Supercluster | Self::Cluster | Self::Node => self.includes(message.from_kind),
         }
     }
 }
@@ -73,6 +83,13 @@ pub(crate) fn is_api(subject: &[u8]) -> bool {
         (_, Some(b"API"), Some(request)) => !request.starts_with(b"$"),
         _ => false,
     }
+}
+
+/// Whether an API subject is audited. Pulls and direct gets are not.
+pub(crate) fn is_audited(api_subject: &[u8]) -> bool {
+    let audited = |request: &[u8]| !request.starts_with(b"CONSUMER.MSG.NEXT.") && !request.starts_with(b"DIRECT.GET.");
+    let request = api_subject.strip_prefix(b"$JS.API.").or_else(|| api_subject.splitn(4, |&byte| byte == b'.').nth(3));
+    request.is_some_and(audited)
 }
 
 /// Returns true for JetStream's own API, ack and flow control subscriptions, as opposed to a client's catch-all
@@ -103,6 +120,17 @@ pub(crate) fn may_be_stream_output(reply: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn pulls_and_direct_gets_are_not_audited() {
+        for prefix in ["$JS.API", "$JS.hub.API"] {
+            let requests = ["INFO", "STREAM.MSG.GET.S", "CONSUMER.MSG.NEXT.S.C", "DIRECT.GET.S"];
+            assert_eq!(
+                requests.map(|request| is_audited(format!("{prefix}.{request}").as_bytes())),
+                [true, true, false, false]
+            );
+        }
+    }
 
     #[test]
     fn api_subjects_are_recognized_with_and_without_a_domain() {

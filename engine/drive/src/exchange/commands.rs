@@ -19,6 +19,8 @@ pub struct StorageLimits {
     pub memory: Option<u64>,
     /// Limit for file storage.
     pub file: Option<u64>,
+    /// The replica count of the account's streams that are limited, or 0 for all of them.
+    pub tier: usize,
 }
 
 impl StorageLimits {

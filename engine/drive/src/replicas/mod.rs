@@ -1,6 +1,8 @@
 //! This node's stream replicas, and the path of their entries into the log.
 
+mod batch_quota;
 pub(crate) mod buffer_pool;
+pub(crate) mod direct_gets;
 pub(crate) mod proposer;
 pub(crate) mod quotas;
 pub(crate) mod replica;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use natsfleet_streams::error_codes::ErrorCode;
+use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::{RaftError, Role};
 use natsfleet_streams::stream::ApiError;
 
@@ -23,6 +24,8 @@ pub(crate) struct Proposer {
     backlogged: BTreeSet<u32>,
     /// Group, index and data of the entries of unreplicated memory streams, which bypass the WAL.
     memory_entries: Vec<(u32, u64, Vec<u8>)>,
+    /// The format at which the cluster was finalized.
+    format: Format,
     exchange: Arc<Exchange>,
     clock: Clock,
     events: Arc<EventQueue>,
@@ -34,7 +37,15 @@ fn can_propose(raft: &Raft, group: u32) -> bool {
 
 impl Proposer {
     pub(crate) fn new(exchange: Arc<Exchange>, clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { backlogged: BTreeSet::new(), memory_entries: Vec::new(), exchange, clock, events }
+        Self { backlogged: BTreeSet::new(), memory_entries: Vec::new(), format: Format::V1, exchange, clock, events }
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
+    }
+
+    pub(crate) fn set_format(&mut self, format: Format) {
+        self.format = format;
     }
 
     /// Returns true if a queued entry can be proposed now.
@@ -53,7 +64,7 @@ impl Proposer {
 
     /// Proposes a stream's pending entry.
     pub(crate) fn propose(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
-        match replicas.get_mut(group).and_then(Replica::seal_entry) {
+        match replicas.get_mut(group).and_then(|replica| replica.seal_entry(self.format)) {
             Some(Sealed::Queued) => self.propose_queued(raft, replicas, group),
             Some(Sealed::InMemory { index, data }) => self.memory_entries.push((group, index, data)),
             None => {}

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use natsfleet_streams::entry::EntryBuilder;
+use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::StorageError;
 use natsfleet_streams::stream::{Effects, Stream};
 
@@ -109,8 +110,9 @@ impl Replica {
     }
 
     /// Completes the entry under construction, unless it is empty.
-    pub(super) fn seal_entry(&mut self) -> Option<Sealed> {
-        let data = self.entry.take().filter(|entry| !entry.is_empty())?.into_bytes();
+    pub(super) fn seal_entry(&mut self, finalized: Format) -> Option<Sealed> {
+        let format = finalized.max(self.stream.format());
+        let data = self.entry.take().filter(|entry| !entry.is_empty())?.with_format(format).into_bytes();
         if let Some(index) = &mut self.memory_index {
             *index += 1;
             return Some(Sealed::InMemory { index: *index, data });

@@ -9,12 +9,16 @@ use std::sync::Arc;
 
 use natsfleet_core::role_link::stream_input;
 use natsfleet_streams::entry::{EntryBuilder, InboundMessage};
-use natsfleet_streams::stream::{Address, ApiError, Effects, InboundKind, Stream, CLOCK_STEP_NS};
+use natsfleet_streams::formats::Format;
+use natsfleet_streams::stream::{
+    Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Stream, CLOCK_STEP_NS,
+};
 
 use crate::clock::Clock;
 use crate::exchange::commands::StorageLimits;
 use crate::exchange::events::{unavailable, Event, EventQueue};
 use crate::exchange::Exchange;
+use crate::replicas::batch_quota::BatchQuota;
 use crate::replicas::buffer_pool::BufferPool;
 use crate::replicas::quotas::{Quotas, StreamUsage};
 use crate::replicas::replica::Replica;
@@ -28,6 +32,7 @@ pub(crate) struct Replicas {
     by_group: HashMap<u32, Replica>,
     effects: Effects,
     quotas: Quotas,
+    batch_quota: BatchQuota,
     buffer_pool: BufferPool,
     /// Stream timers. An item is stale if its stream has been rescheduled.
     timers: BinaryHeap<Reverse<(i64, u32)>>,
@@ -45,7 +50,7 @@ pub(crate) struct Replicas {
     events: Arc<EventQueue>,
 }
 
-fn to_message<'a>(record: &stream_input::Record<'a>, tag: u32) -> InboundMessage<'a> {
+pub(super) fn to_message<'a>(record: &stream_input::Record<'a>, tag: u32) -> InboundMessage<'a> {
     InboundMessage {
         tag,
         subject: record.subject,
@@ -61,6 +66,7 @@ impl Replicas {
             by_group: HashMap::new(),
             effects: Effects::default(),
             quotas: Quotas::default(),
+            batch_quota: BatchQuota::default(),
             buffer_pool: BufferPool::default(),
             timers: BinaryHeap::new(),
             touched: BTreeSet::new(),
@@ -102,6 +108,7 @@ impl Replicas {
     pub(crate) fn remove(&mut self, group: u32) {
         self.touched.remove(&group);
         self.quotas.record_usage(group, None);
+        self.batch_quota.record(group, OpenBatches::default());
         if let Some(mut replica) = self.take(group) {
             self.events.fail_requests(replica.take_pending_commands());
         }
@@ -113,6 +120,10 @@ impl Replicas {
 
     pub(crate) fn set_limits(&mut self, account: Option<u32>, limits: StorageLimits) {
         self.quotas.set(account, limits);
+    }
+
+    pub(crate) fn set_batch_limits(&mut self, limits: BatchLimits) {
+        self.batch_quota.limits = limits;
     }
 
     pub(crate) fn damaged(&self) -> &BTreeSet<u32> {
@@ -156,7 +167,9 @@ impl Replicas {
                 self.to_propose.insert(group);
             }
             let (account, storage) = (replica.stream().setup().account, replica.stream().config().storage);
-            self.quotas.record_usage(group, Some(StreamUsage { account, storage, bytes: replica.stream().bytes() }));
+            self.batch_quota.record(group, replica.stream().open_batches());
+            let (replicas, bytes) = (replica.stream().config().num_replicas, replica.stream().bytes());
+            self.quotas.record_usage(group, Some(StreamUsage { account, replicas, storage, bytes }));
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
             if replica.detect_damage() {
                 self.damaged.insert(group);
@@ -176,15 +189,19 @@ impl Replicas {
     pub(crate) fn set_leader(&mut self, group: u32, is_leader: bool) {
         let Some(replica) = self.by_group.get_mut(&group) else { return };
         self.events.fail_requests(replica.set_leader(is_leader, self.now_ns, &mut self.effects));
+        replica.stream().propose_initial_config(&mut self.effects);
         self.process_effects(group);
     }
 
     /// Appends published messages to the stream's next entry without re-encoding them. Returns true if the entry is full.
-    pub(crate) fn publish(&mut self, group: u32, batch: &[u8]) -> bool {
+    pub(crate) fn publish(&mut self, group: u32, batch: &[u8], format: Format) -> bool {
         // Only the leader responds.
         let Some(replica) = self.by_group.get_mut(&group).filter(|replica| replica.is_leader()) else { return false };
         self.to_propose.insert(group);
+        let (limits, elsewhere) = (self.batch_quota.limits, self.batch_quota.outside(group));
+        let prepared = (format >= Format::V2).then(|| replica.stream_mut().prepare_publishes(batch, limits, elsewhere));
         let entry = replica.open_entry(|| self.buffer_pool.new_entry(batch.len(), self.now_ns));
+        entry.push_records(&prepared.unwrap_or_default());
         entry.push_publishes(batch);
         entry.len() > ENTRY_BYTES_MAX
     }
@@ -202,6 +219,15 @@ impl Replicas {
     /// Returns the buffer of an applied entry to the pool.
     pub(crate) fn recycle_buffer(&mut self, entry: Vec<u8>) {
         self.buffer_pool.recycle(entry);
+    }
+
+    pub(crate) fn reject_sourced(&mut self, group: u32, batch: &[u8], error: &ApiError) {
+        let now_ns = self.now_ns;
+        self.update(group, |stream, effects| {
+            for record in stream_input::records(batch) {
+                stream.reject_sourced(&to_message(&record, 0), error, now_ns, effects);
+            }
+        });
     }
 
     pub(crate) fn reject_publishes(&mut self, group: u32, batch: &[u8], rejection: &ApiError) {
@@ -259,7 +285,7 @@ impl Replicas {
         self.events.respond(request_id, Ok(format!("{{\"taken\": {taken}}}")));
     }
 
-    /// Reads the wall clock. Consumer timers use it, so a clock step restarts them as after a leader change.
+    /// Reads the wall clock. Consumer timers use it, so a clock step resumes them as after a leader change.
     pub(crate) fn read_clock(&mut self) {
         self.now_ns = self.clock.wall_ns();
         let offset_ns = self.now_ns - self.clock.elapsed_ns() as i64;
@@ -273,6 +299,7 @@ impl Replicas {
         for group in led {
             if let Some(replica) = self.by_group.get_mut(&group) {
                 replica.stream_mut().set_leader(false, self.now_ns, &mut self.effects);
+                replica.stream_mut().shift_consumer_timers(step_ns);
                 replica.stream_mut().set_leader(true, self.now_ns, &mut self.effects);
             }
             self.process_effects(group);
@@ -290,9 +317,9 @@ impl Replicas {
         None
     }
 
-    /// Fires the stream timers that are due.
-    pub(crate) fn tick(&mut self) {
-        let mut expired = Vec::new();
+    /// Fires the stream timers that are due, and returns the scheduled messages to propose.
+    pub(crate) fn tick(&mut self) -> Vec<(u32, DueSchedules)> {
+        let (mut expired, mut scheduled) = (Vec::new(), Vec::new());
         while let Some((_, group)) = self.next_due().filter(|&(at, _)| at <= self.now_ns) {
             self.timers.pop();
             if let Some(replica) = self.by_group.get_mut(&group) {
@@ -303,9 +330,11 @@ impl Replicas {
         for group in expired {
             if let Some(replica) = self.by_group.get_mut(&group) {
                 replica.stream_mut().tick(self.now_ns, &mut self.effects);
+                scheduled.extend(replica.stream_mut().due_schedules(self.now_ns).map(|due| (group, due)));
             }
             self.process_effects(group);
         }
+        scheduled
     }
 
     /// Delivers messages to the consumers of changed streams. After congestion, `deliver_all` catches up.

@@ -17,6 +17,8 @@ use crate::storage::wal::Raft;
 
 /// Size of a snapshot chunk.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+/// Size of a chunk under the lowest catch-up limit.
+const CHUNK_BYTES_MIN: usize = 4 << 10;
 /// Maximum number of concurrent outgoing snapshots. Each holds two chunks in memory.
 const OUTGOING_MAX: usize = 8;
 /// Delay before a failed snapshot is retried.
@@ -155,7 +157,8 @@ impl SnapshotTransfers {
     fn send_chunk(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, to: PeerId) {
         let Some(outgoing) = self.outgoing.get_mut(&(group, to)) else { return };
         let Some(replica) = replicas.get_mut(group) else { return };
-        let mut read = || replica.stream_mut().next_chunk(&mut outgoing.export, CHUNK_BYTES);
+        let chunk_bytes = raft.catch_up_share().clamp(CHUNK_BYTES_MIN, CHUNK_BYTES);
+        let mut read = || replica.stream_mut().next_chunk(&mut outgoing.export, chunk_bytes);
         let bytes = match outgoing.lookahead.take() {
             Some(bytes) => Ok(Some(bytes)),
             None => read(),

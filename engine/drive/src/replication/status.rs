@@ -3,6 +3,7 @@
 use natsfleet_streams::raft::{Role, Unhealthy};
 use serde_json::{json, Value};
 
+use crate::replicas::direct_gets::ReadCounters;
 use crate::replicas::table::Replicas;
 use crate::replication::meta::MetaGroup;
 use crate::storage::wal::{Raft, META};
@@ -52,7 +53,7 @@ pub(crate) fn group(raft: &Raft, replicas: &Replicas, meta: &MetaGroup, group: u
 }
 
 /// Returns the status of all replicas and of the disk.
-pub(crate) fn node(raft: &mut Raft, replicas: &Replicas, meta: &MetaGroup, now_ns: u64) -> Value {
+pub(crate) fn node(raft: &mut Raft, replicas: &Replicas, meta: &MetaGroup, reads: &ReadCounters, now_ns: u64) -> Value {
     let groups = replicas.iter().map(|(id, _)| id).chain([META]);
     let groups: Value =
         groups.filter_map(|id| Some((id.to_string(), group(raft, replicas, meta, id, now_ns)?))).collect();
@@ -61,7 +62,7 @@ pub(crate) fn node(raft: &mut Raft, replicas: &Replicas, meta: &MetaGroup, now_n
     let disk = json!({
         "total_bytes": total, "free_bytes": free, "wal_bytes": wal.bytes(), "fsync": wal.fsync_latency.to_json(),
     });
-    json!({"groups": groups, "disk": disk})
+    json!({"groups": groups, "disk": disk, "reads": reads})
 }
 
 /// Returns the unhealthy replicas, each with a reason.

@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use natsfleet_sim::raft::{simulate, simulate_operator, Outcome, SimConfig};
 
 const USAGE: &str =
-    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--trace GROUP] [--operator 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--trace GROUP] [--operator 0|1]";
 
 struct Options {
     runs: u64,
@@ -15,13 +15,22 @@ struct Options {
     nodes: u32,
     steps: usize,
     real_streams: bool,
+    replica_reads: bool,
     operator: bool,
     traced: Option<u32>,
 }
 
 fn parse_args(args: &[String]) -> Option<Options> {
-    let mut options =
-        Options { runs: 1, seed: None, nodes: 0, steps: 5000, real_streams: true, operator: false, traced: None };
+    let mut options = Options {
+        runs: 1,
+        seed: None,
+        nodes: 0,
+        steps: 5000,
+        real_streams: true,
+        replica_reads: true,
+        operator: false,
+        traced: None,
+    };
     for pair in args.chunks(2) {
         let value: u64 = pair.get(1)?.parse().ok()?;
         match pair.first()?.as_str() {
@@ -31,6 +40,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
             "--steps" => options.steps = value as usize,
             "--whole" if value < 2 => options.real_streams = value == 1,
             "--operator" if value < 2 => options.operator = value == 1,
+            "--reads" if value < 2 => options.replica_reads = value == 1,
             "--trace" => options.traced = Some(value as u32),
             _ => return None,
         }
@@ -49,8 +59,13 @@ fn main() -> ExitCode {
     let (started, mut sum, mut failed) = (Instant::now(), Outcome::default(), 0);
     for seed in first..first + options.runs {
         let nodes = if options.nodes > 0 { options.nodes } else { 3 + 2 * (seed % 2) as u32 };
-        let config =
-            SimConfig { nodes, steps: options.steps, real_streams: options.real_streams, traced: options.traced };
+        let config = SimConfig {
+            nodes,
+            steps: options.steps,
+            real_streams: options.real_streams,
+            replica_reads: options.replica_reads,
+            traced: options.traced,
+        };
         let failure = match std::panic::catch_unwind(|| {
             if options.operator {
                 simulate_operator(seed)
@@ -67,7 +82,8 @@ fn main() -> ExitCode {
         };
         let (steps, real_streams) = (config.steps, u8::from(config.real_streams));
         let flags = format!(
-            "--seed {seed} --nodes {nodes} --steps {steps} --whole {real_streams} --operator {}",
+            "--seed {seed} --nodes {nodes} --steps {steps} --whole {real_streams} --reads {} --operator {}",
+            u8::from(config.replica_reads),
             u8::from(options.operator)
         );
         eprintln!("{failure}\nreproduce with: natsfleet-sim-raft {flags}");

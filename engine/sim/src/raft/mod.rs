@@ -9,6 +9,7 @@ mod invariants;
 mod network;
 mod node;
 mod operator;
+mod reads;
 mod stream;
 mod world;
 

@@ -10,6 +10,7 @@ use natsfleet_streams::raft::{
 use super::disk::Disk;
 use super::invariants::InvariantChecker;
 use super::network::Packet;
+use super::reads::PendingRead;
 use super::stream::{IncomingSnapshot, SimStream};
 use crate::rng::SimRng;
 
@@ -102,6 +103,7 @@ pub struct Node {
     pub corrupted: bool,
     pub notices: Vec<Notice>,
     pub fenced: usize,
+    pub reads: Vec<PendingRead>,
     /// Groups whose removal may not be on disk yet.
     pub pending_removals: Vec<GroupId>,
 }
@@ -134,6 +136,7 @@ impl Node {
             crash_pending: false,
             notices: Vec::new(),
             fenced: 0,
+            reads: Vec::new(),
             pending_removals: Vec::new(),
         }
     }
@@ -183,6 +186,7 @@ impl Node {
             self.disk = std::mem::take(raft.files());
         }
         self.outgoing_snapshots.clear();
+        self.reads.clear();
         self.pending_removals.clear();
         self.crash_pending = false;
         for stream in self.streams.values_mut() {

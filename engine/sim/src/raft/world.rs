@@ -36,6 +36,9 @@ pub struct SimConfig {
     pub steps: usize,
     /// Runs real streams on simulated files, and queues packets for paused nodes instead of dropping them.
     pub real_streams: bool,
+    /// Adds reads on all replicas, leadership transfers, catch-up limits and nodes that predate read probes. Older
+    /// regression seeds need this off, because it changes the random sequence.
+    pub replica_reads: bool,
     /// A group whose state changes are printed to stderr.
     pub traced: Option<GroupId>,
 }
@@ -49,6 +52,8 @@ pub struct Outcome {
     pub elections: usize,
     /// Reads that were confirmed.
     pub reads: usize,
+    /// Reads served by any replica.
+    pub replica_reads: usize,
     /// Process exits, most with a power failure.
     pub crashes: usize,
     /// Injected disk corruptions.
@@ -77,6 +82,7 @@ impl Outcome {
         self.committed += other.committed;
         self.elections += other.elections;
         self.reads += other.reads;
+        self.replica_reads += other.replica_reads;
         self.crashes += other.crashes;
         self.corruptions += other.corruptions;
         self.fenced += other.fenced;
@@ -123,6 +129,7 @@ struct World {
     /// Separate generator for `real_streams`, so that the option does not affect the main random sequence.
     stream_rng: SimRng,
     real_streams: bool,
+    replica_reads: bool,
     now_ns: u64,
     nodes: Vec<Node>,
     network: Network,
@@ -185,6 +192,7 @@ impl World {
             rng,
             stream_rng: SimRng::new(!seed),
             real_streams: config.real_streams,
+            replica_reads: config.replica_reads,
             now_ns: 1000 * MS,
             nodes: (1..=config.nodes).map(|id| Node::new(id, config.real_streams)).collect(),
             network: Network::new(faults),
@@ -271,6 +279,7 @@ impl World {
         let mut settings = RaftConfig::new(node, self.rng.bits());
         settings.segment_bytes = SEGMENT_BYTES;
         settings.segments_kept = 3;
+        settings.knows_probes = !self.replica_reads || self.rng.percent(75);
         settings
     }
 
@@ -278,6 +287,9 @@ impl World {
         let settings = self.settings(self.nodes[at].id);
         let now_ns = self.now_ns;
         self.nodes[at].start(settings, now_ns).map_err(|fault| format!("node {} failed to start: {fault}", at + 1))?;
+        if let Some(raft) = self.nodes[at].raft.as_mut().filter(|_| self.replica_reads) {
+            raft.set_catch_up_limit([0, 1, 2000][self.rng.below(3)]);
+        }
         self.reconcile(at);
         Ok(())
     }
@@ -316,8 +328,10 @@ impl World {
             }
             if !self.load_stopped {
                 self.generate_load(at);
+                self.generate_replica_read(at);
             }
             let node = &mut self.nodes[at];
+            self.outcome.replica_reads += node.serve_reads(now_ns)?;
             let Some(raft) = &mut node.raft else { continue };
             raft.tick(now_ns);
             if raft.next_due_ns().is_none_or(|due_ns| due_ns > now_ns) {
@@ -427,6 +441,20 @@ impl World {
         }
     }
 
+    /// Randomly starts a read on a node, or rarely a leadership transfer.
+    fn generate_replica_read(&mut self, at: usize) {
+        if !self.replica_reads || !self.rng.percent(10) {
+            return;
+        }
+        let (group, node) = (self.rng.below(self.assignments.len()) as GroupId, &mut self.nodes[at]);
+        node.start_read(group, self.now_ns, &self.checker);
+        let Some(raft) = node.raft.as_mut().filter(|_| !self.healed && self.rng.percent(1)) else { return };
+        let voters = raft.status(group, self.now_ns).map_or_else(Vec::new, |status| status.voters);
+        if !voters.is_empty() {
+            let _result = raft.transfer_leadership(group, voters[self.rng.below(voters.len())], self.now_ns);
+        }
+    }
+
     fn check_leaders(&mut self, at: usize) -> Result<(), String> {
         let Some(raft) = &self.nodes[at].raft else { return Ok(()) };
         for &group in self.assignments.keys() {
@@ -452,6 +480,7 @@ impl World {
         for node in self.nodes.iter_mut().filter(|node| !assignment.nodes.contains(&node.id)) {
             if let Some(raft) = &mut node.raft {
                 raft.remove(group);
+                node.reads.retain(|read| read.group != group);
                 node.pending_removals.push(group);
             }
         }
@@ -683,6 +712,9 @@ impl World {
                 if state != expected {
                     let all = self.describe(*group);
                     return Err(format!("group {group}: node {} has {state:?}, not {expected:?}: {all}", node.id));
+                }
+                if self.replica_reads && !node.has_served_reads(*group) {
+                    return Err(format!("group {group}: node {} serves no reads: {}", node.id, self.describe(*group)));
                 }
             }
         }

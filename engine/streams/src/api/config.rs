@@ -172,6 +172,10 @@ pub struct StreamSetup {
     pub domain: String,
     /// Account hash for `$JS.ACK.` subjects with domain and account; empty for the short format.
     pub ack_account: String,
+    /// The engine's ID of the system account, which carries dead letters.
+    pub system_account: Option<u32>,
+    /// Followed by the name of a stream in this account, the subject on which it receives dead letters and receipts.
+    pub dead_letter_prefix: String,
     /// Seed for hashing and non-cryptographic randomness.
     pub seed: u64,
     /// The server's `max_payload`, used as the burst size of rate-limited consumers.

@@ -3,6 +3,7 @@
 use natsfleet_core::collections::hash::Rng;
 
 use super::{Address, Effects, StreamConfig, StreamSetup};
+use crate::formats::Format;
 
 /// A larger clock change counts as a step. For smaller skew, as between leaders, the stream clock pauses instead.
 pub const CLOCK_STEP_NS: i64 = 5_000_000_000;
@@ -20,6 +21,8 @@ pub(crate) struct StreamContext<'a> {
     pub(crate) config: &'a StreamConfig,
     /// The replicated clock, taken from entry timestamps.
     pub(crate) time_ns: i64,
+    /// The newest format among the applied entries, including the one being applied.
+    pub(crate) format: Format,
     pub(crate) is_leader: bool,
     /// Differs between replicas, so applying an entry must not derive replicated state from it.
     pub(crate) rng: &'a mut Rng,
@@ -27,6 +30,15 @@ pub(crate) struct StreamContext<'a> {
 }
 
 impl StreamContext<'_> {
+    /// Returns the TTL of subject delete markers, in whole seconds from format 2 on; 0 if they are disabled.
+    #[inline]
+    pub(crate) fn marker_ttl_ns(&self) -> i64 {
+        match self.config.subject_delete_marker_ttl {
+            ns @ 1.. if self.format >= Format::V2 => ns - ns % 1_000_000_000,
+            ns => ns,
+        }
+    }
+
     /// Returns the address for messages whose delivery is not watched.
     #[inline]
     pub(crate) fn address(&self) -> Address {

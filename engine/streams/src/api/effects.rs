@@ -18,8 +18,8 @@ pub struct Effects {
     pub propose: Vec<u8>,
     /// Command results by request ID: the API response JSON without its `type`, or an error.
     pub responses: Vec<(u64, Result<String, ApiError>)>,
-    /// Events for advisories and the control plane, one JSON object each. `what` is the event type. All except `gap`
-    /// and `batch_abandoned` name a `consumer`.
+    /// Events for advisories and the control plane, one JSON object each. `what` is the event type. All except `gap`,
+    /// `batch_abandoned` and `dead_letters_*` name a `consumer`.
     ///
     /// | `what` | Meaning | Other fields |
     /// |---|---|---|
@@ -31,6 +31,8 @@ pub struct Effects {
     /// | `resumed` | a pause expired | `pause_until` |
     /// | `inactive` | `inactive_threshold` expired; delete the consumer | |
     /// | `stuck` | delivery is possible but not happening (a fault) | |
+    /// | `dead_letters_stuck`, `dead_letters_resumed` | a target fails, or works again | `target`, `reason` |
+    /// | `dead_letter_removed`, `dead_letter_looped` | sent without content; not sent | `target`, `stream_seq` |
     /// | `batch_abandoned` | an atomic batch was discarded | `batch`, `reason` |
     /// | `gap` | a sourced message is missing; recreate the consumer | `source` |
     pub events: Vec<String>,

@@ -11,3 +11,6 @@ pub use context::CLOCK_STEP_NS;
 pub(crate) use context::{ClockStep, StreamContext};
 pub use effects::{decode_messages, Address, Effects, OutgoingMessage};
 pub use error::ApiError;
+
+/// Highest supported `Nats-Required-Api-Level`.
+pub(crate) const API_LEVEL: i64 = 5;

@@ -11,6 +11,7 @@ pub(crate) struct AckSubject<'a> {
     pub(crate) consumer: &'a [u8],
     pub(crate) seq: u64,
     pub(crate) consumer_seq: u64,
+    pub(crate) deliveries: u64,
 }
 
 impl<'a> AckSubject<'a> {
@@ -22,8 +23,8 @@ impl<'a> AckSubject<'a> {
         let mut tokens = rest.split(|&byte| byte == b'.').skip(if count >= 9 { 3 } else { 1 });
         let consumer = tokens.next()?;
         let mut number = || std::str::from_utf8(tokens.next()?).ok()?.parse().ok();
-        let (_deliveries, seq, consumer_seq): (u64, _, _) = (number()?, number()?, number()?);
-        Some(Self { consumer, seq, consumer_seq })
+        let (deliveries, seq, consumer_seq) = (number()?, number()?, number()?);
+        Some(Self { consumer, seq, consumer_seq, deliveries })
     }
 }
 
@@ -118,7 +119,7 @@ mod tests {
     #[test]
     fn parses_both_ack_subject_formats() {
         let delivery = Delivery { attempts: 2, seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b" };
-        let want = Some(AckSubject { consumer: b"c", seq: 7, consumer_seq: 9 });
+        let want = Some(AckSubject { consumer: b"c", seq: 7, consumer_seq: 9, deliveries: 2 });
         for prefix in [
             subject_prefix("S", "c", "", ""),
             subject_prefix("S", "c", "", "szMpdrwD"),

@@ -105,6 +105,19 @@ impl ConsumerConfig {
         !self.deliver_subject.is_empty()
     }
 
+    /// Returns whether a message that was delivered this often may not be delivered again.
+    pub(super) fn is_at_max_deliver(&self, deliveries: u32) -> bool {
+        self.max_deliver > 0 && i64::from(deliveries) >= self.max_deliver
+    }
+
+    /// Updates the required API level in the metadata after `pause_until`, a level 1 feature, has changed.
+    pub(crate) fn refresh_api_level(&mut self) {
+        let needs_level_1 = !self.pause_until.is_empty() || self.priority_policy != PriorityPolicy::None;
+        if let Some(level) = self.metadata.get_mut("_nats.req.level").filter(|level| **level == "0" || **level == "1") {
+            *level = if needs_level_1 { "1" } else { "0" }.into();
+        }
+    }
+
     /// Returns the ack wait for a delivery attempt, counted from 1.
     pub fn ack_wait_for(&self, attempt: u32) -> i64 {
         if self.ack_policy == AckPolicy::FlowControl {

@@ -16,7 +16,9 @@ const DELIVERY_BUDGET_BYTES: usize = 512 << 10;
 enum Next {
     /// A stream sequence, and whether it is a redelivery.
     Message(u64, bool),
-    /// Blocked by `max_ack_pending`.
+    /// A message queued for redelivery has reached `max_deliver`.
+    Exhausted(u64),
+    /// Blocked by `max_ack_pending`, or by waiting dead letters.
     MaxAckPending,
     /// No messages are available.
     End,
@@ -28,6 +30,10 @@ const READ_RETRY_NS: i64 = 250_000_000;
 impl Consumer {
     /// Delivers messages up to the byte budget. Returns true if more may be ready.
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
+        if std::mem::take(&mut self.leader.lost_pending) {
+            self.leader.acked_ns = ctx.now_ns;
+            self.record_deliveries(ctx.out); // the ack floor moves only past recorded deliveries
+        }
         let end = ctx.out.outgoing.len() + DELIVERY_BUDGET_BYTES;
         while self.deliver_one(ctx) {
             if ctx.out.outgoing.len() >= end {
@@ -40,13 +46,28 @@ impl Consumer {
     /// Returns false if there is no message or no receiver, or delivery is delayed.
     #[inline]
     fn deliver_one<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
-        if self.is_paused(ctx.now_ns) || !self.has_receiver(ctx.now_ns) {
+        if self.is_paused(ctx.now_ns) {
+            self.finish_no_wait_requests(ctx);
+            return false;
+        }
+        if !self.has_receiver(ctx.now_ns) {
             return false;
         }
         let (seq, is_redelivery) = match self.next_message(ctx.store) {
             Next::Message(seq, is_redelivery) => (seq, is_redelivery),
             Next::MaxAckPending => return false,
+            Next::Exhausted(seq) => {
+                if let Some(entry) = self.position.pending.get_mut(seq) {
+                    entry.queued = false;
+                }
+                self.leader.delivered_ns = ctx.now_ns;
+                self.requeue(seq, ctx.out);
+                return true;
+            }
             Next::End => {
+                if !std::mem::replace(&mut self.leader.has_scanned, true) {
+                    self.leader.scanned_to = ctx.store.totals().last_seq;
+                }
                 self.finish_no_wait_requests(ctx);
                 return false;
             }
@@ -84,22 +105,30 @@ impl Consumer {
     #[inline]
     fn next_message<B: BlockStorage>(&mut self, store: &mut Store<B>) -> Next {
         while let Some(&seq) = self.leader.redeliveries.front() {
-            let is_queued = match self.position.policy {
-                AckPolicy::None => store.subject_of(seq).is_some(),
-                _ => self.position.pending.get(seq).is_some_and(|entry| entry.queued && !entry.ack_proposed),
-            };
-            if is_queued {
-                return Next::Message(seq, true);
+            if self.awaits_redelivery(seq, store) {
+                let deliveries = self.position.pending.get(seq).map_or(0, |entry| entry.deliveries());
+                return match self.config.is_at_max_deliver(deliveries) {
+                    true => Next::Exhausted(seq),
+                    false => Next::Message(seq, true),
+                };
             }
             self.leader.redeliveries.pop_front();
         }
-        if self.is_at_max_ack_pending() {
+        if self.is_at_max_ack_pending() || self.has_dead_letter_backlog() {
             return Next::MaxAckPending;
         }
         if self.leader.num_pending == Some(0) {
             return Next::End;
         }
         self.position.next(&mut self.filter, store).map_or(Next::End, |seq| Next::Message(seq, false))
+    }
+
+    /// Returns false for an entry of the redelivery queue that was since acknowledged, delayed or removed.
+    pub(super) fn awaits_redelivery<B: BlockStorage>(&self, seq: u64, store: &Store<B>) -> bool {
+        match self.position.policy {
+            AckPolicy::None => store.subject_of(seq).is_some(),
+            _ => self.position.pending.get(seq).is_some_and(|entry| entry.queued && !entry.ack_proposed),
+        }
     }
 
     pub(super) fn is_at_max_ack_pending(&self) -> bool {
@@ -111,6 +140,8 @@ impl Consumer {
     pub(super) fn num_pending<B: BlockStorage>(&mut self, store: &Store<B>) -> u64 {
         match self.leader.num_pending {
             Some(num_pending) => num_pending,
+            // Not cached, because the next messages to be stored are still before the start.
+            None if self.position.delivered.stream > store.totals().last_seq => 0,
             None => {
                 let num_pending = self.position.num_pending(&mut self.filter, store);
                 self.leader.num_pending = Some(num_pending);
@@ -119,7 +150,7 @@ impl Consumer {
         }
     }
 
-    /// Ends the `no_wait` requests that have received at least one message.
+    /// Ends the `no_wait` requests, except those with an expiry that have received nothing.
     fn finish_no_wait_requests<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
         let account = ctx.setup.account;
         self.leader.waiting.list.retain(|request| {
@@ -138,42 +169,42 @@ impl Consumer {
         is_redelivery: bool,
         ctx: &mut ConsumerContext<'_, B>,
     ) -> bool {
-        let policy = self.config.priority_policy;
-        let at = match policy {
-            PriorityPolicy::None => self.leader.waiting.choose(policy, |_| true),
-            _ => {
-                let num_pending = self.num_pending(ctx.store);
-                self.leader.waiting.choose(policy, |request| self.is_eligible(request, num_pending))
-            }
+        if !is_redelivery {
+            self.leader.scanned_to = seq - 1;
+        }
+        let Some(at) = self.select_request(is_redelivery, ctx) else {
+            self.finish_no_wait_requests(ctx);
+            return false;
         };
-        let Some(at) = at else { return false };
-        if policy == PriorityPolicy::PinnedClient {
-            self.pin(at, ctx);
-        }
         let Some(mut request) = self.leader.waiting.list.remove(at) else { return false };
-        let account = ctx.setup.account;
-        if let Some(left) = request.bytes_left {
-            if self.delivery_size(seq, ctx.store).is_some_and(|size| size as i64 > left) {
-                let status = "409 Message Size Exceeds MaxBytes";
-                status::send(ctx.out, account, &request.inbox, status, Some(request.remaining()));
-                return true;
+        let uses_pin = self.config.priority_policy == PriorityPolicy::PinnedClient;
+        let is_new_pin = uses_pin && self.pin(&mut request, ctx);
+        let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);
+        let size =
+            if has_max_bytes { self.delivery_size(seq, is_redelivery, ctx.store).unwrap_or(0) as i64 } else { 0 };
+        if has_max_bytes && size > request.bytes_left {
+            let status = "409 Message Size Exceeds MaxBytes";
+            status::send(ctx.out, account, &request.inbox, status, Some(request.remaining()));
+            if is_new_pin {
+                self.leader.pin = None; // the client never learned the ID
             }
+            return true;
         }
-        let Some(size) = self.send(seq, is_redelivery, (request.number, &request.inbox, &request.pin), ctx) else {
+        let pin = uses_pin.then_some(&*request.pin);
+        if self.send(seq, is_redelivery, (request.number, &request.inbox, pin), ctx).is_none() {
             self.leader.waiting.list.insert(at, request);
             return true;
-        };
-        request.messages_left -= 1;
+        }
+        self.leader.active_ns = ctx.now_ns;
+        request.messages_left = request.messages_left.saturating_sub(1);
+        request.bytes_left -= size;
         request.delivered += 1;
         if request.heartbeat_ns > 0 {
-            request.heartbeat_due_ns = ctx.now_ns + request.heartbeat_ns;
+            request.heartbeat_due_ns = ctx.now_ns.saturating_add(request.heartbeat_ns);
         }
-        if let Some(left) = &mut request.bytes_left {
-            *left -= size as i64;
-        }
-        if request.messages_left > 0 {
+        if request.messages_left > 0 && (!has_max_bytes || request.bytes_left > 0) {
             self.leader.waiting.list.push_back(request);
-        } else if request.bytes_left.is_some_and(|left| left > 0) {
+        } else if request.bytes_left > 0 {
             status::send(ctx.out, account, &request.inbox, "409 Batch Completed", Some(request.remaining()));
         }
         true
@@ -187,7 +218,7 @@ impl Consumer {
         ctx: &mut ConsumerContext<'_, B>,
     ) -> bool {
         let subject = std::mem::take(&mut self.config.deliver_subject);
-        let sent = self.send(seq, is_redelivery, (0, subject.as_bytes(), ""), ctx);
+        let sent = self.send(seq, is_redelivery, (0, subject.as_bytes(), None), ctx);
         self.config.deliver_subject = subject;
         let Some(size) = sent else { return true };
         self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(ctx.now_ns);
@@ -217,25 +248,32 @@ impl Consumer {
         }
         let Some(time_ns) = ctx.store.time_of(seq) else { return true };
         if self.leader.replayed_ns != 0 {
-            let start_ns = self.leader.delivered_ns + (time_ns - self.leader.replayed_ns).max(0);
+            let start_ns = self.leader.replay_sent_ns + (time_ns - self.leader.replayed_ns).max(0);
             if !self.can_start_at(start_ns, ctx.now_ns) {
                 return false;
             }
         }
-        self.leader.replayed_ns = time_ns;
+        (self.leader.replayed_ns, self.leader.replay_sent_ns) = (time_ns, ctx.now_ns);
         true
     }
 
     /// Returns the size of a delivery as counted against a pull request's `max_bytes`.
-    fn delivery_size<B: BlockStorage>(&mut self, seq: u64, store: &mut Store<B>) -> Option<usize> {
+    fn delivery_size<B: BlockStorage>(&mut self, seq: u64, is_redelivery: bool, store: &mut Store<B>) -> Option<usize> {
         let deliveries = self.position.pending.get(seq).map_or(1, |entry| u64::from(entry.deliveries()) + 1);
-        let num_pending = self.num_pending(store);
-        let numbers = [deliveries, seq, self.position.delivered.consumer + 1, num_pending.saturating_sub(1)];
+        let num_pending = self.num_pending(store).saturating_sub(u64::from(!is_redelivery));
+        let numbers = [deliveries, seq, self.position.delivered.consumer + 1, num_pending];
         let message = store.message(seq)?;
         let digits = |number: u64| number.checked_ilog10().map_or(1, |digits| digits as usize + 1);
         let reply = self.ack_prefix.len() + 4 + numbers.into_iter().map(digits).sum::<usize>();
-        let payload = if self.config.headers_only { 0 } else { message.payload.len() };
-        Some(reply + digits(message.time_ns.unsigned_abs()) + message.subject.len() + message.headers.len() + payload)
+        let content = match self.config.headers_only {
+            true => {
+                message.headers.len().max("NATS/1.0\r\n\r\n".len())
+                    + "Nats-Msg-Size: \r\n".len()
+                    + digits(message.payload.len() as u64)
+            }
+            false => message.headers.len() + message.payload.len(),
+        };
+        Some(reply + digits(message.time_ns.unsigned_abs()) + message.subject.len() + content)
     }
 
     /// Sends a message and returns its size, or `None` if it cannot be read. A corrupt message is skipped.
@@ -244,7 +282,7 @@ impl Consumer {
         &mut self,
         seq: u64,
         is_redelivery: bool,
-        (request, to, pin): (u32, &[u8], &str),
+        (request, to, pin): (u32, &[u8], Option<&str>),
         ctx: &mut ConsumerContext<'_, B>,
     ) -> Option<usize> {
         let num_pending = self.num_pending(ctx.store).saturating_sub(u64::from(!is_redelivery));
@@ -280,13 +318,13 @@ impl Consumer {
         let mut builder = ctx.out.begin_message(address);
         builder.subject(|out| out.extend_from_slice(to));
         builder.reply(|out| push_subject(out, &self.ack_prefix, &delivery));
-        if config.headers_only || !pin.is_empty() {
+        if config.headers_only || pin.is_some() {
             builder.headers(|out| {
                 push_with(out, message.headers, |out| {
                     if config.headers_only {
                         push_number(out, "Nats-Msg-Size", message.payload.len() as u64);
                     }
-                    if !pin.is_empty() {
+                    if let Some(pin) = pin {
                         push_line(out, "Nats-Pin-Id", pin.as_bytes());
                     }
                 });
@@ -302,6 +340,7 @@ impl Consumer {
         drop(builder);
         self.leader.delivered_ns = now_ns;
         self.leader.stuck_since_ns = 0;
+        self.leader.has_scanned = false;
         self.track_delivery(seq, consumer_seq, now_ns);
         Some(size)
     }

@@ -1,7 +1,8 @@
 //! Finds the consumer that an inbound message addresses, passes the message on and wakes the consumer.
 
 use super::ack::AckSubject;
-use super::{ConsumerContext, Consumers};
+use super::pull::meets_api_level;
+use super::{status, ConsumerContext, Consumers};
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
 use crate::store::BlockStorage;
@@ -26,6 +27,9 @@ impl Consumers {
     ) {
         let name = pull_consumer_name(message.subject);
         if let Some(consumer) = self.by_name(name) {
+            if !meets_api_level(message.headers) && !consumer.config.is_push() && !message.reply.is_empty() {
+                return status::send(ctx.out, ctx.setup.account, message.reply, "412 Required Api Level", None);
+            }
             consumer.handle_pull(message.payload, message.reply, ctx);
             let number = consumer.number;
             self.wake(number);

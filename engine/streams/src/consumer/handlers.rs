@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::ack::{AckKind, AckSubject};
 use super::config::AckPolicy;
+use super::dead_letter::{Cause, DeadLetterGate};
 use super::pending::{PendingEntry, PARKED};
 use super::pull::{PullRequest, NEVER};
 use super::recent::DeliveryRef;
@@ -96,20 +97,26 @@ impl Consumer {
         if !self.refresh_pin(&request, ctx.now_ns) {
             return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
         }
+        if request.no_wait {
+            let requested = self.leader.waiting.messages_requested();
+            let redeliveries = self.leader.redeliveries.iter().filter(|&&seq| self.awaits_redelivery(seq, ctx.store));
+            let available = redeliveries.take(requested.max(1) as usize).count() as u64 + self.num_pending(ctx.store);
+            if available == 0 && request.expires_ns == NEVER {
+                return status::send(ctx.out, account, inbox, "404 No Messages", None);
+            }
+            if available > 0 && available < requested {
+                return status::send(ctx.out, account, inbox, "408 Requests Pending", None);
+            }
+        }
         if self.config.max_waiting > 0 && self.leader.waiting.list.len() as i64 >= self.config.max_waiting {
             if request.heartbeat_ns == 0 {
                 status::send(ctx.out, account, inbox, "409 Exceeded MaxWaiting", None);
             }
             return;
         }
-        if request.no_wait {
-            let available = self.num_pending(ctx.store) + self.leader.redeliveries.len() as u64;
-            if available == 0 && request.expires_ns == NEVER {
-                return status::send(ctx.out, account, inbox, "404 No Messages", None);
-            }
-            if available > 0 && available < self.leader.waiting.messages_requested() {
-                return status::send(ctx.out, account, inbox, "408 Requests Pending", None);
-            }
+        self.leader.has_scanned = false;
+        if request.expires_ns <= ctx.now_ns {
+            return status::send(ctx.out, account, inbox, "408 Request Timeout", Some(request.remaining()));
         }
         self.leader.requests = self.leader.requests.wrapping_add(1).max(1);
         request.number = self.leader.requests;
@@ -124,55 +131,68 @@ impl Consumer {
         ctx: &mut ConsumerContext<'_, B>,
     ) {
         let policy = self.config.ack_policy;
-        if matches!(policy, AckPolicy::None | AckPolicy::FlowControl) || ack.seq > self.position.delivered.stream {
+        if matches!(policy, AckPolicy::None | AckPolicy::FlowControl) {
             return;
         }
         self.leader.active_ns = ctx.now_ns;
         match AckKind::parse(message.payload) {
             AckKind::Ack => {
-                self.sample(ack.seq, ctx);
+                self.sample(ack, ctx);
                 self.accept_ack(ack, message.reply, ctx);
             }
             AckKind::Next(body) => {
-                self.sample(ack.seq, ctx);
+                self.sample(ack, ctx);
                 self.accept_ack(ack, b"", ctx);
                 self.handle_pull(body, message.reply, ctx);
             }
             AckKind::Term(reason) => {
-                if let Some(entry) = self.position.pending.get(ack.seq).copied() {
-                    self.emit_advisory("terminated", &entry, Some(reason), ctx.out);
-                }
+                self.emit_advisory("terminated", &reported_delivery(ack), Some(reason), ctx.out);
+                self.propose_dead_letter(ack.seq, Cause::Terminated(reason), ctx.out);
                 self.accept_ack(ack, message.reply, ctx);
             }
-            AckKind::Nak(delay_ns) => {
-                if let Some(entry) = self.position.pending.get(ack.seq).copied().filter(|entry| !entry.ack_proposed) {
-                    self.emit_advisory("nak", &entry, None, ctx.out);
-                    match delay_ns {
-                        0 => self.requeue(ack.seq, ctx.out),
-                        _ => self.postpone(ack.seq, ctx.now_ns.saturating_add(delay_ns)),
-                    }
-                }
-                confirm_ack(message.reply, ctx);
-            }
-            AckKind::InProgress => {
-                let wait = self.position.pending.get(ack.seq).map(|entry| self.config.ack_wait_for(entry.deliveries()));
-                if let Some(wait) = wait {
-                    self.postpone(ack.seq, ctx.now_ns.saturating_add(wait));
-                }
-                confirm_ack(message.reply, ctx);
-            }
+            AckKind::Nak(delay_ns) => self.handle_nak(ack, delay_ns, message.reply, ctx),
+            AckKind::InProgress => self.restart_timer(ack.seq, 0, message.reply, ctx),
             AckKind::Unknown => confirm_ack(message.reply, ctx),
         }
     }
 
+    fn handle_nak<B: BlockStorage>(
+        &mut self,
+        ack: &AckSubject<'_>,
+        delay_ns: i64,
+        reply: &[u8],
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let is_pending = self.position.pending.get(ack.seq).is_some_and(|entry| !entry.ack_proposed);
+        if is_pending && ack.consumer_seq <= self.position.delivered.consumer + 1 {
+            self.emit_advisory("nak", &reported_delivery(ack), None, ctx.out);
+            match delay_ns {
+                0 if self.dead_letter_gate == DeadLetterGate::Off => self.queue_redelivery(ack.seq),
+                // A dead letter does not wait for the next pull request.
+                0 => self.requeue(ack.seq, ctx.out),
+                _ => return self.restart_timer(ack.seq, delay_ns, reply, ctx),
+            }
+        }
+        confirm_ack(reply, ctx);
+    }
+
     /// Proposes an ack or termination. The client is sent its confirmation after the commit.
     fn accept_ack<B: BlockStorage>(&mut self, ack: &AckSubject<'_>, reply: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+        if ack.seq > self.position.delivered.stream {
+            if ack.seq <= self.leader.scanned_to {
+                confirm_ack(reply, ctx);
+            }
+            return;
+        }
         let explicit = self.config.ack_policy == AckPolicy::Explicit;
         let entry = self.position.pending.mark_ack_proposed(ack.seq);
         let is_pending = entry.is_some() || self.position.pending.get(ack.seq).is_some();
         let changes_state = is_pending
             || self.position.exhausted.contains(&ack.seq)
             || (!explicit && ack.seq > self.position.ack_floor.stream);
+        if explicit || changes_state {
+            self.leader.acked_ns = ctx.now_ns;
+        }
         if !changes_state {
             return confirm_ack(reply, ctx);
         }
@@ -183,23 +203,22 @@ impl Consumer {
                 self.position.pending.mark_ack_proposed(seq);
             }
         }
-        self.leader.acked_ns = ctx.now_ns;
         self.propose_ack(AckOutcome::Acked, (ack.seq, ack.consumer_seq), reply, ctx.out);
     }
 
     /// Emits an ack metric for `sample_freq` percent of acks.
-    fn sample<B: BlockStorage>(&mut self, seq: u64, ctx: &mut ConsumerContext<'_, B>) {
+    fn sample<B: BlockStorage>(&mut self, ack: &AckSubject<'_>, ctx: &mut ConsumerContext<'_, B>) {
         let percent: u32 = self.config.sample_freq.trim_end_matches('%').parse().unwrap_or(0);
-        if percent == 0 {
+        if percent == 0 || self.config.ack_policy != AckPolicy::Explicit {
             return;
         }
-        let Some(entry) = self.position.pending.get(seq).filter(|entry| !entry.ack_proposed) else { return };
+        let Some(entry) = self.position.pending.get(ack.seq).filter(|entry| !entry.ack_proposed) else { return };
         if ctx.rng.below(100) >= percent {
             return;
         }
         let event = json!({
-            "what": "acknowledged", "consumer": self.name, "consumer_seq": entry.consumer_seq, "stream_seq": entry.seq,
-            "ack_time": ctx.now_ns - entry.sent_ns, "deliveries": entry.deliveries(),
+            "what": "acknowledged", "consumer": self.name, "consumer_seq": ack.consumer_seq, "stream_seq": entry.seq,
+            "ack_time": ctx.now_ns - entry.sent_ns, "deliveries": ack.deliveries,
         });
         ctx.out.events.push(event.to_string());
     }
@@ -216,10 +235,11 @@ impl Consumer {
         out.events.push(event.to_string());
     }
 
-    fn postpone(&mut self, seq: u64, due_ns: i64) {
-        if let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed) {
-            (entry.due_ns, entry.queued) = (due_ns, false);
-            self.leader.ack_due_ns = self.leader.ack_due_ns.min(due_ns);
+    /// Queues a message for redelivery. `max_deliver` is checked when there is a receiver.
+    pub(super) fn queue_redelivery(&mut self, seq: u64) {
+        if let Some(entry) = self.position.pending.get_mut(seq).filter(|entry| !entry.ack_proposed && !entry.queued) {
+            (entry.queued, entry.due_ns) = (true, PARKED);
+            self.leader.redeliveries.push_back(seq);
         }
     }
 
@@ -229,11 +249,13 @@ impl Consumer {
         else {
             return;
         };
-        if self.config.max_deliver > 0 && i64::from(entry.deliveries()) >= self.config.max_deliver {
+        if self.config.is_at_max_deliver(entry.deliveries()) {
             let entry = *entry;
             self.position.pending.mark_ack_proposed(seq);
             self.emit_advisory("max_deliver", &entry, None, out);
-            self.propose_ack(AckOutcome::Exhausted, (seq, entry.consumer_seq), b"", out);
+            let is_dead_letter = self.propose_dead_letter(seq, Cause::MaxDeliver, out);
+            let outcome = if is_dead_letter { AckOutcome::Acked } else { AckOutcome::Exhausted };
+            self.propose_ack(outcome, (seq, entry.consumer_seq), b"", out);
             return;
         }
         (entry.queued, entry.due_ns) = (true, PARKED);
@@ -251,13 +273,14 @@ impl Consumer {
         }
         let (consumer_seq, seq) = parse_last_sequences(message.headers);
         if seq <= self.position.delivered.stream {
-            self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq }, b"", ctx);
+            self.accept_ack(&AckSubject { consumer: b"", seq, consumer_seq, deliveries: 1 }, b"", ctx);
         }
     }
 
     /// Records whether the deliver subject has a subscriber.
     pub(crate) fn set_push_bound(&mut self, bound: bool, now_ns: i64) {
         self.leader.push.bound = bound;
+        self.leader.has_scanned = false;
         self.leader.active_ns = now_ns;
         self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
     }
@@ -313,6 +336,7 @@ impl Consumer {
             rolled_back += 1;
         }
         if rolled_back > 0 {
+            self.leader.scanned_to = 0;
             self.leader.num_pending = self.leader.num_pending.map(|num_pending| num_pending + rolled_back);
             let pending = &self.position.pending;
             self.leader.redeliveries.retain(|&seq| pending.get(seq).is_some());
@@ -324,6 +348,14 @@ impl Consumer {
         for request in self.leader.waiting.list.drain(..) {
             status::send(out, account, &request.inbox, status, None);
         }
+    }
+}
+
+/// Returns the delivery as the client reports it, for an advisory.
+fn reported_delivery(ack: &AckSubject<'_>) -> PendingEntry {
+    PendingEntry {
+        attempts: u32::try_from(ack.deliveries).unwrap_or(u32::MAX),
+        ..PendingEntry::new(ack.seq, ack.consumer_seq)
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{json, Map, Value};
 
 use super::position::SequencePair;
-use super::{Consumer, ConsumerContext};
+use super::{AckPolicy, Consumer, ConsumerContext};
 use crate::encoding::times::format_time;
 use crate::store::BlockStorage;
 
@@ -17,6 +17,7 @@ impl Consumer {
                 "consumer_seq": pair.consumer, "stream_seq": pair.stream, "last_active": format_time(last_ns),
             }),
         };
+        let ack_floor = if position.policy == AckPolicy::None { position.delivered } else { position.ack_floor };
         let redelivered = if self.config.max_deliver == 1 { 0 } else { position.redelivered() };
         let mut info = Map::new();
         let fields = [
@@ -24,7 +25,7 @@ impl Consumer {
             ("created", json!(self.created)),
             ("config", serde_json::to_value(&self.config).unwrap_or_default()),
             ("delivered", sequence_info(position.delivered, self.leader.delivered_ns)),
-            ("ack_floor", sequence_info(position.ack_floor, self.leader.acked_ns)),
+            ("ack_floor", sequence_info(ack_floor, self.leader.acked_ns)),
             ("num_ack_pending", json!(position.pending.num_ack_pending())),
             ("num_redelivered", json!(redelivered)),
             ("num_waiting", json!(self.leader.waiting.list.len())),
@@ -40,14 +41,14 @@ impl Consumer {
             add("paused", true.into());
             add("pause_remaining", (self.paused_until_ns - ctx.now_ns).into());
         }
-        if !self.config.priority_groups.is_empty() {
-            let group = |group: &String| match self.leader.pins.iter().find(|pin| *pin.group == **group) {
+        if let Some(group) = self.config.priority_groups.first() {
+            let state = match &self.leader.pin {
                 Some(pin) => {
                     json!({"group": group, "pinned_client_id": pin.id, "pinned_ts": format_time(pin.since_ns)})
                 }
                 None => json!({"group": group, "pinned_ts": format_time(i64::MIN)}),
             };
-            add("priority_groups", self.config.priority_groups.iter().map(group).collect());
+            add("priority_groups", json!([state]));
         }
         if self.num_pending(ctx.store) > 0 || !self.leader.redeliveries.is_empty() {
             if let Some(reason) = self.blocked_reason(ctx.now_ns) {

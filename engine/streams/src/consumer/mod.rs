@@ -5,6 +5,7 @@
 
 mod ack;
 mod config;
+mod dead_letter;
 mod deliver;
 mod dispatch;
 mod handlers;
@@ -12,10 +13,12 @@ mod info;
 mod pending;
 mod position;
 mod priority_groups;
+mod progress;
 mod pull;
 mod push;
 mod recent;
 mod registry;
+mod start;
 mod state;
 mod status;
 mod timers;
@@ -25,15 +28,18 @@ use std::collections::VecDeque;
 use natsfleet_core::collections::hash::Rng;
 
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
+pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
 pub(crate) use handlers::AckRecord;
 pub(crate) use recent::RecentDeliveries;
 pub(crate) use registry::Consumers;
 pub(crate) use state::ConsumerState;
 
-use crate::api::{Effects, StreamSetup};
+use crate::api::{Effects, StreamContext, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
 use crate::entry::{push_record, RecordKind};
+use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Store};
+use pending::PARKED;
 use position::Position;
 use priority_groups::Pin;
 use pull::{WaitQueue, NEVER};
@@ -47,6 +53,7 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) recent_deliveries: &'a mut RecentDeliveries,
     pub(crate) rng: &'a mut Rng,
     pub(crate) now_ns: i64,
+    pub(crate) format: Format,
 }
 
 /// Maximum length of a `DeliveryRun`.
@@ -73,15 +80,25 @@ struct LeaderState {
     waiting: WaitQueue,
     requests: u32,
     push: PushState,
-    pins: Vec<Pin>,
+    pin: Option<Pin>,
+    /// The last search for a receiver found no message to deliver up to this sequence.
+    scanned_to: u64,
+    /// A search has reached the end of the stream since the last delivery or new receiver.
+    has_scanned: bool,
+    /// The stream removed a pending message since the last delivery pass.
+    lost_pending: bool,
+    /// The filter changed, so removals may miss unrecorded deliveries that matched the old one.
+    is_refiltered: bool,
     /// No ack wait expires before this time.
     ack_due_ns: i64,
     /// Earliest time of the next delivery; 0 if it is not delayed.
     wake_ns: i64,
-    /// Time of the last delivery. `replayed_ns` is that message's timestamp, for `ReplayPolicy::Original`.
+    /// Time of the last delivery or timer restart. Followers track it too, as they do `acked_ns`.
     delivered_ns: i64,
+    /// For `ReplayPolicy::Original`: when the previous message was sent, and its timestamp.
+    replay_sent_ns: i64,
     replayed_ns: i64,
-    /// Time of the last ack that changed the state.
+    /// Time of the last ack.
     acked_ns: i64,
     /// Time of the last client activity.
     active_ns: i64,
@@ -107,7 +124,10 @@ pub(crate) struct Consumer {
     /// The stream's last sequence at creation. Only messages up to it are replayed at their original rate.
     replay_to: u64,
     ack_prefix: Vec<u8>,
+    dead_letter_gate: DeadLetterGate,
     leader: LeaderState,
+    /// The registry's last subject lookup that matched this consumer.
+    last_lookup: u64,
 }
 
 fn build_filter(config: &ConsumerConfig) -> Filter {
@@ -119,12 +139,12 @@ impl Consumer {
         (number, name, created): (u32, String, String),
         config: ConsumerConfig,
         store: &mut Store<B>,
-        setup: &StreamSetup,
+        ctx: &StreamContext<'_>,
     ) -> Self {
         let mut filter = build_filter(&config);
-        let position = Position::start(&config, &mut filter, store);
+        let position = Position::start(&config, &mut filter, store, ctx);
         let replay_to = store.totals().last_seq;
-        Self::from_parts((number, name, created), config, (filter, position, replay_to), setup)
+        Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup)
     }
 
     fn from_parts(
@@ -136,7 +156,20 @@ impl Consumer {
         let paused_until_ns = crate::encoding::times::parse_time(&config.pause_until).unwrap_or(i64::MIN);
         let ack_prefix = ack::subject_prefix(&setup.name, &name, &setup.domain, &setup.ack_account);
         let leader = LeaderState::default();
-        Self { number, name, created, config, filter, position, paused_until_ns, replay_to, ack_prefix, leader }
+        Self {
+            number,
+            name,
+            created,
+            config,
+            filter,
+            position,
+            paused_until_ns,
+            replay_to,
+            ack_prefix,
+            dead_letter_gate: DeadLetterGate::Off,
+            leader,
+            last_lookup: 0,
+        }
     }
 
     /// Starts or stops delivering.
@@ -147,6 +180,8 @@ impl Consumer {
             ack_due_ns: NEVER,
             active_ns: now_ns,
             scheduled_ns: NEVER,
+            delivered_ns: self.leader.delivered_ns,
+            acked_ns: self.leader.acked_ns,
             ..LeaderState::default()
         };
         self.leader.push.bound = bound;
@@ -158,25 +193,46 @@ impl Consumer {
             self.position.discard_uncommitted();
             return;
         }
-        let config = &self.config;
-        let wait = |deliveries| now_ns.saturating_add(config.ack_wait_for(deliveries));
-        for entry in self.position.pending.iter_mut() {
-            (entry.sent_ns, entry.due_ns) = (now_ns, wait(entry.attempts));
-            self.leader.ack_due_ns = self.leader.ack_due_ns.min(entry.due_ns);
-        }
+        self.resume_timers(now_ns);
     }
 
     /// Applies a new configuration. Its effect on the position is the same on every replica.
-    pub(crate) fn update(&mut self, config: ConsumerConfig) {
+    pub(crate) fn update(&mut self, config: ConsumerConfig, ctx: &StreamContext<'_>) {
         let config = ConsumerConfig { pause_until: self.config.pause_until.clone(), ..config };
         if config.filters() != self.config.filters() {
             self.filter = build_filter(&config);
+            self.leader.is_refiltered = ctx.is_leader;
             self.leader.num_pending = None;
         }
         self.leader.push.set_rate(config.rate_limit_bps);
-        self.config = config;
+        let previous = std::mem::replace(&mut self.config, config);
+        if ctx.is_leader {
+            self.adapt_delivery(&previous, ctx.time_ns);
+        }
         if self.config.is_durable_sourcing() {
             self.reset(self.position.ack_floor.stream);
+        }
+    }
+
+    /// Brings timers, the pin and pending messages in line with an updated configuration.
+    fn adapt_delivery(&mut self, previous: &ConsumerConfig, now_ns: i64) {
+        let Self { config, leader, position, .. } = self;
+        if config.inactive_threshold != previous.inactive_threshold {
+            leader.active_ns = now_ns;
+        }
+        if config.priority_policy != PriorityPolicy::PinnedClient {
+            leader.pin = None;
+        }
+        if (config.ack_wait, &config.backoff) != (previous.ack_wait, &previous.backoff) {
+            for entry in position.pending.iter_mut().filter(|entry| entry.due_ns != PARKED) {
+                entry.due_ns = entry.sent_ns.saturating_add(entry.wait_ns(config));
+                leader.ack_due_ns = leader.ack_due_ns.min(entry.due_ns);
+            }
+        }
+        if config.deliver_subject != previous.deliver_subject {
+            leader.push.reset_window();
+            let pending: Vec<u64> = position.pending.iter().map(|entry| entry.seq).collect();
+            pending.into_iter().for_each(|seq| self.queue_redelivery(seq));
         }
     }
 
@@ -220,11 +276,15 @@ impl Consumer {
                 *num_pending = num_pending.saturating_sub(1);
             }
         }
-        self.position.on_removed(seq).map(|entry| (entry.consumer_seq, entry.deliveries()))
+        self.leader.lost_pending |= self.position.exhausted.contains(&seq);
+        let entry = self.position.on_removed(seq)?;
+        self.leader.lost_pending = true;
+        Some((entry.consumer_seq, entry.deliveries()))
     }
 
     /// Handles a purge of all messages before `first`.
     pub(crate) fn on_purged(&mut self, first: u64) {
+        self.leader.lost_pending |= self.position.pending.first().is_some_and(|entry| entry.seq < first);
         self.position.on_purged(first);
         self.leader.num_pending = None;
     }
@@ -233,6 +293,7 @@ impl Consumer {
     pub(crate) fn reset(&mut self, stream: u64) {
         self.position.reset(stream);
         self.leader.runs.clear();
+        (self.leader.scanned_to, self.leader.has_scanned) = (0, false);
         self.leader.redeliveries.clear();
         self.leader.push.reset_window();
         (self.leader.num_pending, self.leader.delivered_ns, self.leader.acked_ns) = (None, 0, 0);
@@ -242,21 +303,38 @@ impl Consumer {
     pub(crate) fn apply_deliveries(
         &mut self,
         rest: &mut Reader<'_>,
+        ctx: &StreamContext<'_>,
         exists: impl Fn(u64) -> bool,
         mut released: impl FnMut(u64),
     ) {
         if rest.u32() != Some(self.position.generation) {
             return;
         }
+        let is_v2 = ctx.format >= Format::V2;
+        self.position.has_timers = is_v2;
+        let sent_ns = if is_v2 { ctx.time_ns } else { 0 };
+        if !ctx.is_leader {
+            self.leader.delivered_ns = ctx.time_ns;
+        }
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
             for offset in 0..u64::from(length.min(RUN_MAX)) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
-                self.position.apply_delivery(seq, consumer_seq, || exists(seq));
+                if self.leader.is_refiltered && !exists(seq) {
+                    self.position.pending.remove(seq);
+                }
+                if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || exists(seq)) && is_v2 {
+                    self.position.advance_ack_floor(consumer_seq, seq);
+                }
                 if self.config.ack_policy == AckPolicy::None {
                     released(seq);
                 }
             }
         }
+    }
+
+    /// Notes the time of an ack that another replica received.
+    pub(crate) fn on_remote_ack(&mut self, time_ns: i64) {
+        self.leader.acked_ns = time_ns;
     }
 
     /// Proposes the deliveries made since the last call.

@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use super::config::ConsumerConfig;
+
 /// Deadline of an entry without a timer: it is queued for redelivery, or its ack is being replicated.
 pub(super) const PARKED: i64 = i64::MAX;
 
@@ -20,9 +22,11 @@ pub(super) struct PendingEntry {
     pub(super) undelivered: u32,
     /// Attempts not yet committed to the Raft log.
     pub(super) unrecorded: u32,
-    /// Time of the last delivery; `due_ns` is the redelivery deadline. Used only by the leader.
+    /// When the redelivery timer started, or 0 if unknown. `due_ns` is its deadline on the leader.
     pub(super) sent_ns: i64,
     pub(super) due_ns: i64,
+    /// The NAK delay that replaces the ack wait, or 0.
+    pub(super) delay_ns: i64,
     /// An ack was received and is being replicated.
     pub(super) ack_proposed: bool,
     /// Queued for redelivery.
@@ -40,6 +44,7 @@ impl PendingEntry {
             unrecorded: 0,
             sent_ns: 0,
             due_ns: PARKED,
+            delay_ns: 0,
             ack_proposed: false,
             queued: false,
             removed: false,
@@ -49,6 +54,14 @@ impl PendingEntry {
     /// Returns whether a delivery has been committed. Replicated state may depend only on such entries.
     pub(super) fn is_committed(&self) -> bool {
         self.attempts > self.unrecorded
+    }
+
+    /// Returns the duration of the redelivery timer.
+    pub(super) fn wait_ns(&self, config: &ConsumerConfig) -> i64 {
+        match self.delay_ns {
+            0 => config.ack_wait_for(self.deliveries()),
+            delay_ns => delay_ns,
+        }
     }
 
     /// Returns the number of attempts that reached a subscriber.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::config::{AckPolicy, ConsumerConfig, DeliverPolicy};
+use super::config::AckPolicy;
 use super::pending::{Pending, PendingEntry, PARKED};
 use crate::encoding::binary::Reader;
 use crate::store::{BlockStorage, Filter, Store};
@@ -34,37 +34,15 @@ pub(crate) struct Position {
     pub(super) pending: Pending,
     /// Unacknowledged messages that reached `max_deliver`.
     pub(super) exhausted: BTreeSet<u64>,
-    /// For `LastPerSubject`: the only sequences to deliver up to `initial_until`.
+    /// For `LastPerSubject`, and after a filter change: the only sequences to deliver up to `initial_until`.
     pub(super) initial_seqs: Vec<u64>,
     pub(super) initial_until: u64,
+    /// Whether the timers of pending messages are replicated, as they are from format 2 on.
+    pub(super) has_timers: bool,
 }
 
 impl Position {
-    /// Returns the starting position for the deliver policy.
-    pub(super) fn start<B: BlockStorage>(config: &ConsumerConfig, filter: &mut Filter, store: &mut Store<B>) -> Self {
-        let totals = store.totals();
-        let end = totals.last_seq + 1;
-        let mut position = Self { policy: config.ack_policy, ..Self::default() };
-        let next = match config.deliver_policy {
-            DeliverPolicy::All => totals.first_seq,
-            DeliverPolicy::New => end,
-            DeliverPolicy::Last => store.last_per_subject(filter, u64::MAX).last().copied().unwrap_or(end),
-            DeliverPolicy::ByStartSequence => config.opt_start_seq.clamp(totals.first_seq.min(end), end),
-            DeliverPolicy::ByStartTime => {
-                let time_ns = crate::encoding::times::parse_time(&config.opt_start_time).unwrap_or(i64::MIN);
-                store.seq_at(time_ns).unwrap_or(end)
-            }
-            DeliverPolicy::LastPerSubject => {
-                position.initial_seqs = store.last_per_subject(filter, u64::MAX);
-                position.initial_until = totals.last_seq;
-                position.initial_seqs.first().copied().unwrap_or(end)
-            }
-        };
-        position.move_to(next.saturating_sub(1));
-        position
-    }
-
-    fn move_to(&mut self, stream: u64) {
+    pub(super) fn move_to(&mut self, stream: u64) {
         let pair = SequencePair { consumer: 0, stream };
         (self.delivered, self.committed, self.ack_floor) = (pair, pair, pair);
     }
@@ -141,7 +119,7 @@ impl Position {
             if let Some(entry) = self.pending.get_mut(seq) {
                 entry.attempts += 1;
                 entry.unrecorded += 1;
-                entry.sent_ns = now_ns;
+                (entry.sent_ns, entry.delay_ns) = (now_ns, 0);
                 entry.due_ns = due_ns(entry.deliveries());
                 entry.queued = false;
                 return (consumer_seq, entry.deliveries());
@@ -161,16 +139,25 @@ impl Position {
             SequencePair { consumer: self.delivered.consumer - 1, stream: before.max(self.committed.stream) };
     }
 
-    /// Applies a committed delivery. `exists` reports whether the stream still has the message.
-    pub(super) fn apply_delivery(&mut self, seq: u64, consumer_seq: u64, exists: impl FnOnce() -> bool) {
+    /// Applies a committed delivery. `exists` reports whether the stream still has the message. Returns false if
+    /// the message would be pending but was removed in the meantime.
+    pub(super) fn apply_delivery(
+        &mut self,
+        seq: u64,
+        consumer_seq: u64,
+        sent_ns: i64,
+        exists: impl FnOnce() -> bool,
+    ) -> bool {
+        let mut is_stored = true;
         if self.policy == AckPolicy::None {
             self.ack_floor = SequencePair { consumer: consumer_seq, stream: seq.max(self.ack_floor.stream) };
         } else {
             match self.pending.get_mut(seq) {
                 Some(entry) if entry.unrecorded > 0 => entry.unrecorded -= 1,
-                Some(entry) => entry.attempts += 1,
-                None if seq > self.ack_floor.stream && !self.exhausted.contains(&seq) && exists() => {
-                    self.pending.insert(PendingEntry::new(seq, consumer_seq));
+                Some(entry) => (entry.attempts, entry.sent_ns, entry.delay_ns) = (entry.attempts + 1, sent_ns, 0),
+                None if !exists() => is_stored = false,
+                None if seq > self.ack_floor.stream && !self.exhausted.contains(&seq) => {
+                    self.pending.insert(PendingEntry { sent_ns, ..PendingEntry::new(seq, consumer_seq) });
                 }
                 None => {}
             }
@@ -179,6 +166,7 @@ impl Position {
         self.committed.stream = self.committed.stream.max(seq);
         self.delivered.consumer = self.delivered.consumer.max(self.committed.consumer);
         self.delivered.stream = self.delivered.stream.max(self.committed.stream);
+        is_stored
     }
 
     /// Rolls back uncommitted deliveries and acks, and stops the ack timers.
@@ -221,7 +209,7 @@ impl Position {
     }
 
     /// Advances the ack floor after a pending message was removed.
-    fn advance_ack_floor(&mut self, consumer_seq: u64, seq: u64) {
+    pub(super) fn advance_ack_floor(&mut self, consumer_seq: u64, seq: u64) {
         let committed = self.pending.iter().take_while(|entry| entry.seq <= self.committed.stream);
         match committed.filter(|entry| entry.is_committed()).map(|entry| (entry.seq, entry.consumer_seq)).next() {
             None => self.ack_floor = self.committed,
@@ -271,8 +259,7 @@ impl Position {
 
     /// Counts unacknowledged messages that were delivered more than once.
     pub(super) fn redelivered(&self) -> usize {
-        self.pending.iter().filter(|entry| entry.attempts > 1).count()
-            + self.exhausted.range(self.ack_floor.stream + 1..).count()
+        self.pending.iter().filter(|entry| entry.attempts > 1).count() + self.exhausted.len()
     }
 
     /// Serializes the committed state.

@@ -15,7 +15,7 @@ pub(super) fn random_id(rng: &mut Rng, length: usize) -> String {
     (0..length).filter_map(|_| DIGITS.get(rng.below(62) as usize)).map(|&digit| char::from(digit)).collect()
 }
 
-/// The pinned client of a priority group, which receives all messages.
+/// The pinned client, which receives all messages. A consumer's groups share one pin.
 #[derive(Debug, Clone)]
 pub(super) struct Pin {
     pub(super) group: Box<str>,
@@ -28,14 +28,10 @@ pub(super) struct Pin {
 }
 
 impl Consumer {
-    fn pin_of(&self, group: &str) -> Option<&Pin> {
-        self.leader.pins.iter().find(|pin| *pin.group == *group)
-    }
-
     /// Returns whether the priority policy allows delivery to this request.
     pub(super) fn is_eligible(&self, request: &PullRequest, num_pending: u64) -> bool {
         match self.config.priority_policy {
-            PriorityPolicy::PinnedClient => match self.pin_of(&request.group) {
+            PriorityPolicy::PinnedClient => match &self.leader.pin {
                 Some(pin) => pin.id == request.pin,
                 None => request.pin.is_empty(),
             },
@@ -50,60 +46,74 @@ impl Consumer {
         }
     }
 
-    /// Extends the pin that a request carries. Returns false if its pin ID is not the current one.
-    pub(super) fn refresh_pin(&mut self, request: &PullRequest, now_ns: i64) -> bool {
-        if self.config.priority_policy != PriorityPolicy::PinnedClient || request.pin.is_empty() {
-            return true;
+    /// Returns the index of the request that gets the next message. Requests that are passed over lose their turn, and
+    /// those with an outdated pin ID end.
+    #[inline]
+    pub(super) fn select_request<B: BlockStorage>(
+        &mut self,
+        is_redelivery: bool,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) -> Option<usize> {
+        let policy = self.config.priority_policy;
+        match policy {
+            PriorityPolicy::None => return Some(0),
+            PriorityPolicy::Prioritized => return self.leader.waiting.highest_priority(),
+            PriorityPolicy::Overflow | PriorityPolicy::PinnedClient => {}
         }
-        let until_ns = now_ns.saturating_add(self.config.priority_timeout);
-        let pin = self.leader.pins.iter_mut().find(|pin| pin.group == request.group);
-        pin.filter(|pin| pin.id == request.pin).map(|pin| pin.until_ns = until_ns).is_some()
+        let num_pending = self.num_pending(ctx.store) + u64::from(is_redelivery);
+        for _ in 0..self.leader.waiting.list.len() {
+            if self.is_eligible(self.leader.waiting.list.front()?, num_pending) {
+                return Some(0);
+            }
+            let request = self.leader.waiting.list.pop_front()?;
+            if request.pin.is_empty() {
+                self.leader.waiting.list.push_back(request);
+            } else {
+                let remaining = Some(request.remaining());
+                status::send(ctx.out, ctx.setup.account, &request.inbox, "423 Nats-Wrong-Pin-Id", remaining);
+            }
+        }
+        None
     }
 
-    /// Pins the client about to receive a message, if its group has no pinned client.
-    pub(super) fn pin<B: BlockStorage>(&mut self, at: usize, ctx: &mut ConsumerContext<'_, B>) {
-        let Some(request) = self.leader.waiting.list.get_mut(at).filter(|request| request.pin.is_empty()) else {
-            return;
-        };
+    /// Extends the pin that a request carries. Returns false if it carries an ID and another client is pinned.
+    pub(super) fn refresh_pin(&mut self, request: &PullRequest, now_ns: i64) -> bool {
+        let Some(pin) = self.leader.pin.as_mut().filter(|_| !request.pin.is_empty()) else { return true };
+        if pin.id == request.pin {
+            pin.until_ns = now_ns.saturating_add(self.config.priority_timeout);
+        }
+        pin.id == request.pin
+    }
+
+    /// Pins the client about to receive a message, if none is pinned and it named a group. Returns whether it did.
+    pub(super) fn pin<B: BlockStorage>(&mut self, request: &mut PullRequest, ctx: &mut ConsumerContext<'_, B>) -> bool {
+        if self.leader.pin.is_some() || request.group.is_empty() {
+            return false;
+        }
         request.pin = random_id(ctx.rng, 22).into();
         let until_ns = ctx.now_ns.saturating_add(self.config.priority_timeout);
         let pin = Pin { group: request.group.clone(), id: request.pin.clone(), since_ns: ctx.now_ns, until_ns };
         let event = json!({"what": "pinned", "consumer": self.name, "group": pin.group, "pinned_id": pin.id});
         ctx.out.events.push(event.to_string());
-        self.leader.pins.push(pin);
-    }
-
-    /// Removes a group's pin. Returns false if there is none.
-    pub(crate) fn unpin<B: BlockStorage>(
-        &mut self,
-        group: &str,
-        reason: &str,
-        ctx: &mut ConsumerContext<'_, B>,
-    ) -> bool {
-        let Some(at) = self.leader.pins.iter().position(|pin| *pin.group == *group) else { return false };
-        let pin = self.leader.pins.swap_remove(at);
-        let event = json!({"what": "unpinned", "consumer": self.name, "group": group, "reason": reason});
-        ctx.out.events.push(event.to_string());
-        let account = ctx.setup.account;
-        self.leader.waiting.list.retain(|request| {
-            let stale = request.pin == pin.id && request.group == pin.group;
-            if stale {
-                status::send(ctx.out, account, &request.inbox, "423 Nats-Wrong-Pin-Id", Some(request.remaining()));
-            }
-            !stale
-        });
+        self.leader.pin = Some(pin);
         true
     }
 
-    /// Unpins clients that have not pulled within `priority_timeout`.
-    pub(super) fn expire_pins<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        while let Some(pin) = self.leader.pins.iter().find(|pin| pin.until_ns <= ctx.now_ns) {
-            let group = pin.group.clone();
-            self.unpin(&group, "timeout", ctx);
+    /// Removes the pin. Its waiting requests end when there is a message for them.
+    pub(crate) fn unpin<B: BlockStorage>(&mut self, group: &str, reason: &str, ctx: &mut ConsumerContext<'_, B>) {
+        self.leader.pin = None;
+        let event = json!({"what": "unpinned", "consumer": self.name, "group": group, "reason": reason});
+        ctx.out.events.push(event.to_string());
+    }
+
+    /// Unpins a client that has not pulled within `priority_timeout`.
+    pub(super) fn expire_pin<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
+        if let Some(pin) = self.leader.pin.take_if(|pin| pin.until_ns <= ctx.now_ns) {
+            self.unpin(&pin.group, "timeout", ctx);
         }
     }
 
-    pub(super) fn pins_due_ns(&self) -> i64 {
-        self.leader.pins.iter().map(|pin| pin.until_ns).min().unwrap_or(NEVER)
+    pub(super) fn pin_due_ns(&self) -> i64 {
+        self.leader.pin.as_ref().map_or(NEVER, |pin| pin.until_ns)
     }
 }

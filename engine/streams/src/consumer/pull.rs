@@ -3,9 +3,12 @@
 use std::collections::VecDeque;
 
 use serde::Deserialize;
+use serde_json::{Map, Value};
 
 use super::config::{ConsumerConfig, PriorityPolicy};
 use super::status::Remaining;
+use crate::api::API_LEVEL;
+use crate::encoding::headers::fields;
 use crate::encoding::times::format_duration;
 
 /// A deadline that never expires.
@@ -38,9 +41,9 @@ pub(super) struct PullRequest {
     pub(super) number: u32,
     /// Reply subject.
     pub(super) inbox: Box<[u8]>,
-    /// Remaining batch size. `bytes_left` is set if the request has `max_bytes`.
+    /// Remaining batch size; a batch below 1 gets one message. `bytes_left` is a limit only if it is positive.
     pub(super) messages_left: i64,
-    pub(super) bytes_left: Option<i64>,
+    pub(super) bytes_left: i64,
     /// Messages delivered so far.
     pub(super) delivered: u64,
     pub(super) no_wait: bool,
@@ -63,24 +66,23 @@ impl PullRequest {
         let text = std::str::from_utf8(body).unwrap_or_default().trim();
         let is_json = text.starts_with('{');
         let options = match is_json {
-            true => serde_json::from_str(text)
-                .map_err(|error| format!("400 Bad Request - {}", format_json_error(&error)))?,
+            true => parse_options(text).map_err(|error| format!("400 Bad Request - {}", format_json_error(&error)))?,
             false => PullOptions { batch: text.parse().unwrap_or(1), ..PullOptions::default() },
         };
         if options.idle_heartbeat > 0 && options.idle_heartbeat.saturating_mul(2) > options.expires {
             return Err("400 Bad Request - heartbeat value too large".to_string());
         }
-        check_priority(&options, config, is_json).map_err(|reason| format!("400 Bad Request - {reason}"))?;
         check_limits(&options, config).map_err(|limit| format!("409 Exceeded {limit}"))?;
+        check_priority(&options, config, is_json).map_err(|reason| format!("400 Bad Request - {reason}"))?;
         let after = |wait: i64| if wait > 0 { now_ns.saturating_add(wait) } else { NEVER };
         Ok(Self {
             number: 0,
             inbox: inbox.into(),
             messages_left: options.batch,
-            bytes_left: Some(options.max_bytes).filter(|&bytes| bytes > 0),
+            bytes_left: options.max_bytes,
             delivered: 0,
             no_wait: options.no_wait,
-            expires_ns: after(options.expires),
+            expires_ns: if options.expires < 0 { now_ns } else { after(options.expires) },
             heartbeat_ns: options.idle_heartbeat,
             heartbeat_due_ns: after(options.idle_heartbeat),
             watch_due_ns: after(WATCH_DELAY_NS),
@@ -88,19 +90,34 @@ impl PullRequest {
             pin: options.id.into(),
             min_pending: options.min_pending.max(0) as u64,
             min_ack_pending: options.min_ack_pending.max(0) as u64,
-            priority: options.priority as u8,
+            priority: if is_json { options.priority as u8 } else { u8::MAX },
         })
     }
 
-    /// Returns whether this is a `no_wait` request that has received a message.
+    /// Returns whether this is a `no_wait` request that ends when no message is available.
     pub(super) fn is_no_wait_done(&self) -> bool {
-        self.no_wait && self.delivered > 0
+        self.no_wait && (self.delivered > 0 || self.expires_ns == NEVER)
     }
 
     /// Returns the remaining messages and bytes.
     pub(super) fn remaining(&self) -> Remaining {
-        (self.messages_left.max(0) as u64, self.bytes_left.unwrap_or(0).max(0) as u64)
+        (self.messages_left, self.bytes_left)
     }
+}
+
+/// Decodes a JSON body. As in Go, a field may be null or repeated.
+fn parse_options(text: &str) -> serde_json::Result<PullOptions> {
+    serde_json::from_str(text).or_else(|_| {
+        let mut fields: Map<String, Value> = serde_json::from_str(text)?;
+        fields.retain(|_, value| !value.is_null());
+        serde_json::from_value(fields.into())
+    })
+}
+
+/// Returns whether this server has the API level that a request's headers ask for.
+pub(super) fn meets_api_level(headers: &[u8]) -> bool {
+    let required = fields(headers).find(|(name, value)| *name == b"Nats-Required-Api-Level" && !value.is_empty());
+    required.is_none_or(|(_, value)| String::from_utf8_lossy(value).parse().is_ok_and(|level: i64| level <= API_LEVEL))
 }
 
 /// Uses Go's wording for the JSON errors that clients recognize.
@@ -113,7 +130,7 @@ fn format_json_error(error: &serde_json::Error) -> String {
 
 fn check_priority(options: &PullOptions, config: &ConsumerConfig, is_json: bool) -> Result<(), &'static str> {
     let policy = config.priority_policy;
-    if (options.min_pending > 0 || options.min_ack_pending > 0) && policy != PriorityPolicy::Overflow {
+    if (options.min_pending != 0 || options.min_ack_pending != 0) && policy != PriorityPolicy::Overflow {
         return Err("Not a Overflow Priority consumer");
     }
     if !options.id.is_empty() && policy != PriorityPolicy::PinnedClient {
@@ -152,20 +169,14 @@ pub(super) struct WaitQueue {
 }
 
 impl WaitQueue {
-    /// Returns the index of the request that gets the next message.
-    #[inline]
-    pub(super) fn choose(&self, policy: PriorityPolicy, is_eligible: impl Fn(&PullRequest) -> bool) -> Option<usize> {
-        let mut eligible =
-            self.list.iter().enumerate().filter(|(_, request)| request.messages_left > 0 && is_eligible(request));
-        match policy {
-            PriorityPolicy::Prioritized => eligible.min_by_key(|(_, request)| request.priority).map(|(at, _)| at),
-            _ => eligible.next().map(|(at, _)| at),
-        }
+    /// Returns the index of the first request with the lowest priority number.
+    pub(super) fn highest_priority(&self) -> Option<usize> {
+        self.list.iter().enumerate().min_by_key(|(_, request)| request.priority).map(|(at, _)| at)
     }
 
     /// Returns the total remaining batch size of all requests.
     pub(super) fn messages_requested(&self) -> u64 {
-        self.list.iter().map(|request| request.messages_left.max(0) as u64).sum()
+        self.list.iter().map(|request| request.messages_left.max(0) as u64).fold(0, u64::saturating_add)
     }
 
     /// Returns the next heartbeat, inbox watch or expiry deadline.

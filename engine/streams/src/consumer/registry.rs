@@ -4,13 +4,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
+use natsfleet_core::subjects::subject;
 use natsfleet_core::subjects::sublist::WildcardTrie;
 
 use super::pull::NEVER;
 use super::{Consumer, ConsumerContext};
 use crate::api::{Effects, StreamSetup};
 use crate::encoding::binary::{push_string, Reader};
-use crate::store::{BlockStorage, Store};
+use crate::formats::Format;
+use crate::store::{BlockStorage, Filter, Store};
 
 /// All consumers of one stream.
 #[derive(Debug)]
@@ -31,6 +33,8 @@ pub(crate) struct Consumers {
     /// Deadlines with their consumer number. Entries may be stale.
     timers: BinaryHeap<Reverse<(i64, u32)>>,
     matches: Vec<u32>,
+    /// Counts subject lookups, so that a consumer with several matching filters is visited once.
+    lookups: u64,
 }
 
 impl Consumers {
@@ -47,6 +51,7 @@ impl Consumers {
             ready: Vec::new(),
             timers: BinaryHeap::new(),
             matches: Vec::new(),
+            lookups: 0,
         }
     }
 
@@ -154,8 +159,10 @@ impl Consumers {
         let lists = &self.lists;
         self.filters
             .for_each_match(subject, &mut |list| matches.extend(lists.get(list as usize).into_iter().flatten()));
+        self.lookups += 1;
         for number in matches.drain(..) {
-            if let Some(consumer) = self.list.get_mut(&number) {
+            if let Some(consumer) = self.list.get_mut(&number).filter(|consumer| consumer.last_lookup != self.lookups) {
+                consumer.last_lookup = self.lookups;
                 visit(consumer);
             }
         }
@@ -163,12 +170,53 @@ impl Consumers {
     }
 
     /// Calls `visit` for each consumer that matches `subject` or delivered the message under an earlier filter.
+    /// Wakes those that lose a pending message, which may have held them at `max_ack_pending`.
     pub(crate) fn for_each_affected(&mut self, seq: u64, subject: &[u8], mut visit: impl FnMut(&mut Consumer)) {
+        let mut ready = std::mem::take(&mut self.ready);
+        let mut visit = |consumer: &mut Consumer| {
+            visit(consumer);
+            if consumer.leader.lost_pending && !std::mem::replace(&mut consumer.leader.queued, true) {
+                ready.push(consumer.number);
+            }
+        };
         self.for_each_matching(subject, &mut visit);
         for number in &self.refiltered {
             let Some(consumer) = self.list.get_mut(number) else { continue };
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
                 visit(consumer);
+            }
+        }
+        self.ready = ready;
+    }
+
+    /// Handles a purge of all messages before `first`.
+    pub(crate) fn on_purged(&mut self, first: u64) {
+        self.skip_purged(|_| Some(first));
+    }
+
+    /// Moves consumers past a purge by subject, after the messages were removed one by one. Format 1 leaves them.
+    pub(crate) fn on_subject_purged<B: BlockStorage>(&mut self, purged: &[u8], store: &mut Store<B>, format: Format) {
+        if format < Format::V2 {
+            return;
+        }
+        let totals = store.totals();
+        let first_match = store.next(&mut Filter::new([purged]), 0).unwrap_or(totals.last_seq + 1);
+        self.skip_purged(|consumer| {
+            let filter = &consumer.filter;
+            if !filter.is_all() && filter.subjects().iter().all(|own| subject::covers(purged, own)) {
+                // Messages delivered under an earlier filter stay pending.
+                return Some(consumer.position.unacknowledged().fold(first_match, u64::min));
+            }
+            filter.matches(purged).then_some(totals.first_seq)
+        });
+    }
+
+    fn skip_purged(&mut self, first_kept: impl Fn(&Consumer) -> Option<u64>) {
+        for consumer in self.list.values_mut() {
+            let Some(first) = first_kept(consumer) else { continue };
+            consumer.on_purged(first);
+            if consumer.leader.lost_pending && !std::mem::replace(&mut consumer.leader.queued, true) {
+                self.ready.push(consumer.number);
             }
         }
     }
@@ -316,6 +364,17 @@ impl Consumers {
         out.extend_from_slice(&self.next_number.to_le_bytes());
         out.extend_from_slice(&(self.list.len() as u32).to_le_bytes());
         self.names.values().filter_map(|number| self.list.get(number)).for_each(|consumer| consumer.save(out));
+    }
+
+    /// Writes the checkpoint section with the redelivery timers, which format 1 does not have.
+    pub(crate) fn save_timers(&self, format: Format, out: &mut Vec<u8>) {
+        let numbers = self.names.values().filter(|_| format >= Format::V2);
+        numbers.filter_map(|number| self.list.get(number)).for_each(|consumer| consumer.save_timers(out));
+    }
+
+    pub(crate) fn restore_timers(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
+        let mut numbers = self.names.values().filter(|_| format >= Format::V2);
+        numbers.try_for_each(|number| self.list.get_mut(number)?.restore_timers(rest))
     }
 
     pub(crate) fn restore(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {

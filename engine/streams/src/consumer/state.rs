@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::pending::PendingEntry;
 use super::position::SequencePair;
 use super::{AckPolicy, Consumer};
+use crate::formats::Format;
 use crate::store::{BlockStorage, Store};
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -32,7 +33,12 @@ impl Consumer {
     pub(crate) fn state(&self) -> ConsumerState {
         let position = &self.position;
         let pending = |entry: &PendingEntry| {
-            (entry.seq, PendingMessage { sequence: entry.consumer_seq, timestamp: entry.sent_ns })
+            // The backup format has no NAK delay. It dates the delivery so that the ack wait ends with the delay.
+            let shift_ns = if entry.delay_ns > 0 { entry.delay_ns - self.config.ack_wait } else { 0 };
+            (
+                entry.seq,
+                PendingMessage { sequence: entry.consumer_seq, timestamp: entry.sent_ns.saturating_add(shift_ns) },
+            )
         };
         let repeated = position.pending.iter().filter(|entry| entry.attempts > 1);
         let exhausted =
@@ -46,20 +52,36 @@ impl Consumer {
     }
 
     /// Replaces the position. Pending messages are due at once: their clients were connected to another server.
-    pub(crate) fn set_state<B: BlockStorage>(&mut self, state: &ConsumerState, store: &Store<B>, now_ns: i64) {
-        let delivered = SequencePair { stream: state.delivered.stream.min(store.totals().last_seq), ..state.delivered };
+    /// Only a NAK delay, which shows as a delivery in the future, keeps running.
+    pub(crate) fn set_state<B: BlockStorage>(
+        &mut self,
+        state: &ConsumerState,
+        store: &Store<B>,
+        now_ns: i64,
+        format: Format,
+    ) {
+        let before_start = if format >= Format::V2 { self.config.opt_start_seq.saturating_sub(1) } else { 0 };
+        let seq_max = store.totals().last_seq.max(before_start);
+        let delivered = SequencePair { stream: state.delivered.stream.min(seq_max), ..state.delivered };
         self.reset(delivered.stream);
         let position = &mut self.position;
         (position.delivered, position.committed, position.ack_floor) = (delivered, delivered, delivered);
+        position.has_timers = format >= Format::V2;
         if position.policy == AckPolicy::None {
             return;
         }
         let exists = |seq: u64| seq <= delivered.stream && store.subject_of(seq).is_some();
         for (&seq, message) in state.pending.iter().filter(|(seq, _)| exists(**seq)) {
             let attempts = state.redelivered.get(&seq).map_or(1, |count| count.saturating_add(1));
+            let delay_ns = match message.timestamp.saturating_sub(now_ns) {
+                ahead_ns @ 1.. => ahead_ns.saturating_add(self.config.ack_wait),
+                _ => 0,
+            };
             position.pending.insert(PendingEntry {
                 attempts,
-                due_ns: now_ns,
+                sent_ns: now_ns,
+                delay_ns,
+                due_ns: now_ns.saturating_add(delay_ns),
                 ..PendingEntry::new(seq, message.sequence)
             });
         }

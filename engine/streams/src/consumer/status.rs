@@ -4,7 +4,7 @@ use crate::api::{Address, Effects};
 use crate::encoding::headers::{push_line, push_number};
 
 /// Messages and bytes remaining in a pull request.
-pub(super) type Remaining = (u64, u64);
+pub(super) type Remaining = (i64, i64);
 
 /// Sends a status such as `404 No Messages`.
 pub(super) fn send(out: &mut Effects, account: u32, to: &[u8], status: &str, remaining: Option<Remaining>) {
@@ -13,8 +13,8 @@ pub(super) fn send(out: &mut Effects, account: u32, to: &[u8], status: &str, rem
     builder.headers(|out| {
         push_status_line(out, status);
         if let Some((messages, bytes)) = remaining {
-            push_number(out, "Nats-Pending-Messages", messages);
-            push_number(out, "Nats-Pending-Bytes", bytes);
+            push_line(out, "Nats-Pending-Messages", itoa::Buffer::new().format(messages).as_bytes());
+            push_line(out, "Nats-Pending-Bytes", itoa::Buffer::new().format(bytes).as_bytes());
         }
         out.extend_from_slice(b"\r\n");
     });

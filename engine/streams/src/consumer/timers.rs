@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::config::AckPolicy;
+use super::position::SequencePair;
 use super::pull::{NEVER, WATCH_RENEW_NS};
 use super::{status, Consumer, ConsumerContext};
 use crate::api::Address;
@@ -29,17 +30,18 @@ impl Consumer {
             heartbeat,
             self.leader.ack_due_ns,
             self.leader.waiting.due_ns(),
-            self.pins_due_ns(),
+            self.pin_due_ns(),
             self.idle_due_ns(),
         ]
         .into_iter()
         .fold(NEVER, i64::min)
     }
 
-    /// Returns when `inactive_threshold` expires. A message within its `ack_wait` counts as activity.
+    /// Returns when `inactive_threshold` expires. A pulled message within its `ack_wait` counts as activity.
     fn idle_due_ns(&self) -> i64 {
         let is_working = self.leader.ack_due_ns != NEVER && self.position.pending.num_ack_pending() > 0;
-        let in_use = is_working || self.leader.push.bound || !self.leader.waiting.list.is_empty();
+        let in_use =
+            (is_working && !self.config.is_push()) || self.leader.push.bound || !self.leader.waiting.list.is_empty();
         match self.config.inactive_threshold {
             threshold if threshold > 0 && !in_use => self.leader.active_ns.saturating_add(threshold),
             _ => NEVER,
@@ -48,8 +50,18 @@ impl Consumer {
 
     pub(super) fn next_heartbeat_ns(&self, now_ns: i64) -> i64 {
         match self.config.idle_heartbeat {
-            heartbeat if heartbeat > 0 && self.config.is_push() => now_ns + heartbeat,
+            heartbeat if heartbeat > 0 && self.config.is_push() => now_ns.saturating_add(heartbeat),
             _ => NEVER,
+        }
+    }
+
+    /// Returns the sequences that a heartbeat reports. They include messages that the filter has passed over, unless
+    /// the receiver echoes them as an ack.
+    fn heartbeat_position(&self) -> SequencePair {
+        let delivered = self.position.delivered;
+        match self.config.ack_policy {
+            AckPolicy::FlowControl => delivered,
+            _ => SequencePair { stream: delivered.stream.max(self.leader.scanned_to), ..delivered },
         }
     }
 
@@ -64,7 +76,7 @@ impl Consumer {
         }
         if self.leader.push.bound && self.leader.push.heartbeat_due_ns <= now_ns {
             let (to, stalled) = (self.config.deliver_subject.as_bytes(), self.leader.push.outstanding_reply());
-            status::send_heartbeat(ctx.out, ctx.setup.account, to, self.position.delivered, stalled);
+            status::send_heartbeat(ctx.out, ctx.setup.account, to, self.heartbeat_position(), stalled);
             self.leader.push.heartbeat_due_ns = self.next_heartbeat_ns(now_ns);
             if self.config.ack_policy == AckPolicy::FlowControl && self.position.pending.num_ack_pending() > 0 {
                 self.request_flow_control(ctx);
@@ -81,7 +93,7 @@ impl Consumer {
             let event = json!({"what": "resumed", "consumer": self.name, "pause_until": self.config.pause_until});
             ctx.out.events.push(event.to_string());
         }
-        self.expire_pins(ctx);
+        self.expire_pin(ctx);
         if self.idle_due_ns() <= now_ns {
             ctx.out.events.push(json!({"what": "inactive", "consumer": self.name}).to_string());
             self.leader.active_ns = now_ns; // reported again if the consumer is not deleted
@@ -95,7 +107,9 @@ impl Consumer {
         let expired: Vec<u64> =
             self.position.pending.iter().filter(|entry| overdue(entry.due_ns)).map(|entry| entry.seq).collect();
         for seq in expired {
-            self.leader.active_ns = ctx.now_ns;
+            if !self.config.is_push() {
+                self.leader.active_ns = ctx.now_ns;
+            }
             self.requeue(seq, ctx.out);
         }
         self.leader.ack_due_ns = self.position.pending.iter().map(|entry| entry.due_ns).min().unwrap_or(NEVER);
@@ -103,14 +117,17 @@ impl Consumer {
 
     /// Ends expired and satisfied `no_wait` pull requests. Sends heartbeats and renews inbox watches for the rest.
     fn tick_requests<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) {
-        let (now_ns, account, last) = (ctx.now_ns, ctx.setup.account, self.position.delivered);
+        let (now_ns, account, last) = (ctx.now_ns, ctx.setup.account, self.heartbeat_position());
         let (consumer, group) = (self.number, u64::from(ctx.setup.group) << 32);
+        // A `no_wait` request that is held by `max_ack_pending` stays until a timer that a client set has fired.
+        let ends_no_wait =
+            self.leader.waiting.list.iter().any(|request| request.expires_ns.min(request.heartbeat_due_ns) <= now_ns);
         self.leader.waiting.list.retain_mut(|request| {
             if request.expires_ns <= now_ns {
                 status::send(ctx.out, account, &request.inbox, "408 Request Timeout", Some(request.remaining()));
                 return false;
             }
-            if request.is_no_wait_done() {
+            if ends_no_wait && request.is_no_wait_done() {
                 status::send(ctx.out, account, &request.inbox, "404 No Messages", None);
                 return false;
             }
@@ -147,6 +164,9 @@ impl Consumer {
         if self.is_paused(now_ns) {
             return Some("the consumer is paused");
         }
+        if self.has_dead_letter_backlog() {
+            return Some("too many dead letters wait for their stream");
+        }
         if self.config.is_push() && !push.bound {
             return Some("no client subscribes to the deliver subject");
         }
@@ -166,9 +186,7 @@ impl Consumer {
             return Some("max_ack_pending is reached");
         }
         let is_eligible = |request| self.is_eligible(request, self.leader.num_pending.unwrap_or(0));
-        if !self.config.is_push()
-            && !self.leader.waiting.list.iter().any(|request| request.messages_left > 0 && is_eligible(request))
-        {
+        if !self.config.is_push() && !self.leader.waiting.list.iter().any(is_eligible) {
             return Some("no pull request meets the priority policy");
         }
         None

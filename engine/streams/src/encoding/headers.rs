@@ -1,5 +1,7 @@
 //! Parsing of `Nats-*` publish headers, and header block encoding.
 
+use crate::formats::Format;
+
 /// The headers that affect how a stream stores a message.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PublishHeaders<'a> {
@@ -11,8 +13,6 @@ pub(crate) struct PublishHeaders<'a> {
     pub(crate) expected_last_msg_id: Option<&'a [u8]>,
     pub(crate) rollup: Option<&'a [u8]>,
     pub(crate) ttl: Option<&'a [u8]>,
-    /// `Nats-Marker-Reason` of a subject delete marker.
-    pub(crate) marker: Option<&'a [u8]>,
     /// `Nats-Incr`: the counter increment.
     pub(crate) increment: Option<&'a [u8]>,
     pub(crate) schedules: bool,
@@ -25,30 +25,38 @@ pub(crate) struct PublishHeaders<'a> {
 }
 
 impl<'a> PublishHeaders<'a> {
-    /// Reads a header block.
+    /// Reads the header block of a stored message. Empty values are kept, and malformed numbers are ignored.
     #[inline]
     pub(crate) fn parse(headers: &'a [u8]) -> Self {
+        Self::parse_as(headers, Format::V1)
+    }
+
+    /// Reads the header block of a publish. From format 2 on, an empty value counts as absent, and a malformed expected
+    /// sequence matches none.
+    #[inline]
+    pub(crate) fn parse_as(headers: &'a [u8], format: Format) -> Self {
         if headers.is_empty() {
             return Self::default();
         }
-        Self::parse_fields(headers)
+        Self::parse_fields(headers, format >= Format::V2)
     }
 
-    fn parse_fields(headers: &'a [u8]) -> Self {
+    fn parse_fields(headers: &'a [u8], is_strict: bool) -> Self {
         let mut parsed = Self::default();
         for (name, value) in fields(headers) {
             let Some(name) = name.strip_prefix(b"Nats-") else { continue };
-            let number = || std::str::from_utf8(value).ok()?.parse().ok();
+            let number = || if is_strict { parse_digits(value) } else { std::str::from_utf8(value).ok()?.parse().ok() };
+            let expected = || number().or(is_strict.then_some(u64::MAX));
             match name {
+                name if is_strict && value.is_empty() && !matches!(name, b"Batch-Commit" | b"Schedule-Time-Zone") => {}
                 b"Msg-Id" => set_once(&mut parsed.msg_id, Some(value).filter(|id| !id.is_empty())),
                 b"Expected-Stream" => set_once(&mut parsed.expected_stream, Some(value)),
-                b"Expected-Last-Sequence" => set_once(&mut parsed.expected_last_seq, number()),
-                b"Expected-Last-Subject-Sequence" => set_once(&mut parsed.expected_last_subject_seq, number()),
+                b"Expected-Last-Sequence" => set_once(&mut parsed.expected_last_seq, expected()),
+                b"Expected-Last-Subject-Sequence" => set_once(&mut parsed.expected_last_subject_seq, expected()),
                 b"Expected-Last-Subject-Sequence-Subject" => set_once(&mut parsed.expected_subject, Some(value)),
                 b"Expected-Last-Msg-Id" => set_once(&mut parsed.expected_last_msg_id, Some(value)),
                 b"Rollup" => set_once(&mut parsed.rollup, Some(value).filter(|value| !value.is_empty())),
                 b"TTL" => set_once(&mut parsed.ttl, Some(value).filter(|value| !value.is_empty())),
-                b"Marker-Reason" => set_once(&mut parsed.marker, Some(value)),
                 b"Incr" => set_once(&mut parsed.increment, Some(value)),
                 b"Stream-Source" => parsed.sourced = true,
                 b"Batch-Id" => set_once(&mut parsed.batch, Some(value)),
@@ -60,6 +68,28 @@ impl<'a> PublishHeaders<'a> {
         }
         parsed
     }
+}
+
+/// Parses a decimal number without a sign.
+pub(crate) fn parse_digits(text: &[u8]) -> Option<u64> {
+    std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
+}
+
+/// Returns the block without the status on its first line, or `None` if it has none.
+#[inline]
+pub(crate) fn without_status(headers: &[u8]) -> Option<Vec<u8>> {
+    let status = headers.strip_prefix(b"NATS/1.0").filter(|rest| !rest.starts_with(b"\r"))?;
+    let rest = status.get(memchr::memchr(b'\r', status)?..)?;
+    Some(if rest == b"\r\n\r\n" { Vec::new() } else { [b"NATS/1.0", rest].concat() })
+}
+
+/// Returns the block without the header `name`. It is empty if no other header is left.
+pub(crate) fn without_header(headers: &[u8], name: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    if fields(headers).any(|(other, _)| other != name) {
+        push_without(&mut out, headers, |other| other == name, |_| {});
+    }
+    out
 }
 
 fn set_once<T>(slot: &mut Option<T>, value: Option<T>) {
@@ -121,9 +151,10 @@ pub(crate) fn push_line(out: &mut Vec<u8>, name: &str, value: &[u8]) {
 }
 
 /// A per-message TTL.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ttl {
     /// The stream's `max_age` applies.
+    #[default]
     StreamDefault,
     /// Never expires, regardless of `max_age`.
     Never,
@@ -148,6 +179,21 @@ pub(crate) fn parse_ttl(ttl: &[u8]) -> Option<Ttl> {
         SECOND_NS.. => Some(Ttl::After(ns)),
         _ => None,
     }
+}
+
+/// Like `parse_ttl`. From format 2 on, `never` may be in any case, a duration is truncated to seconds, and zero is invalid.
+pub(crate) fn parse_ttl_as(ttl: &[u8], format: Format) -> Option<Ttl> {
+    if format == Format::V1 {
+        return parse_ttl(ttl);
+    }
+    if ttl.eq_ignore_ascii_case(b"never") {
+        return Some(Ttl::Never);
+    }
+    let seconds = match parse_digits(ttl) {
+        Some(seconds) => i64::try_from(seconds).ok()?,
+        None => crate::encoding::times::parse_duration(std::str::from_utf8(ttl).ok()?)? / SECOND_NS,
+    };
+    (seconds > 0).then(|| Ttl::After(seconds.saturating_mul(SECOND_NS)))
 }
 
 #[cfg(test)]

@@ -41,6 +41,11 @@ pub fn parse_time(text: &str) -> Option<i64> {
     Some(time_ns.saturating_add(time.nanosecond().into()))
 }
 
+/// Like [`parse_time`], but rejects lower-case letters and dates that do not exist.
+pub fn parse_strict_time(text: &str) -> Option<i64> {
+    parse_time(text).filter(|_| !text.contains(['t', 'z']) && OffsetDateTime::parse(text, &Rfc3339).is_ok())
+}
+
 /// Accepts a day past the end of its month or an offset above 23:59. Stored commands can contain both, and every
 /// release must apply them alike. Returns the time on the first of the month in UTC, and the seconds to add.
 #[cold]

@@ -3,31 +3,24 @@
 //! Every replica stages a batch's messages until the commit arrives. They are then validated against the stream's state
 //! and each other; one invalid message rejects the whole batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::json;
 
-use super::ingest::Admission;
+use super::admission::{Admission, Candidate};
+use super::batch_limits::{AppliedLimits, ID_BYTES_MAX};
+use super::format1;
 use super::pub_ack::PublishOutcome;
-use super::validation::{Rollup, StagedTotals};
+use super::validation::{check_before_batch, require, supports_api_level, StagedTotals};
 use super::Ingest;
 use crate::api::{ApiError, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
-use crate::encoding::headers::{push_line, push_without, PublishHeaders};
+use crate::encoding::headers::{push_line, push_with, push_without, PublishHeaders};
 use crate::entry::{InboundMessage, InboundMessages};
 use crate::error_codes::ErrorCode;
+use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
-
-/// Maximum messages per batch.
-const MESSAGES_MAX: u64 = 1000;
-/// Maximum open batches per stream.
-const BATCHES_MAX: usize = 50;
-/// A batch is abandoned after this long without a message.
-const IDLE_TIMEOUT_NS: i64 = 10_000_000_000;
-const ID_BYTES_MAX: usize = 64;
-/// Highest supported `Nats-Required-Api-Level`.
-const API_LEVEL: u64 = 5;
 
 /// An uncommitted atomic batch.
 #[derive(Debug, Default, Clone)]
@@ -51,69 +44,78 @@ impl AtomicBatches {
         &mut self,
         message: &InboundMessage<'_>,
         publish_headers: &PublishHeaders<'_>,
+        limits: &AppliedLimits,
         ingest: &mut Ingest,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<PublishOutcome, ApiError> {
         let id = publish_headers.batch.unwrap_or_default();
-        if !ctx.config.allow_atomic {
-            return Err(ErrorCode::AtomicDisabled.into());
+        if ctx.format >= Format::V2 {
+            check_before_batch(message, ctx.config)?;
         }
-        if id.is_empty() || id.len() > ID_BYTES_MAX {
-            return Err(ErrorCode::AtomicIdInvalid.into());
+        require(ctx.config.allow_atomic, ErrorCode::AtomicDisabled)?;
+        require((1..=ID_BYTES_MAX).contains(&id.len()), ErrorCode::AtomicIdInvalid)?;
+        let batch_seq = publish_headers.batch_seq.ok_or(ErrorCode::AtomicSequenceMissing)?;
+        if ctx.format == Format::V1 {
+            format1::before_staging(self, id, batch_seq, publish_headers, ctx)?;
         }
-        let Some(batch_seq) = publish_headers.batch_seq.filter(|&batch_seq| batch_seq > 0) else {
-            return Err(ErrorCode::AtomicSequenceMissing.into());
+        // An end-of-batch message commits without being stored.
+        let is_end = publish_headers.batch_commit == Some(b"eob");
+        let count = batch_seq.saturating_sub(is_end.into());
+        let too_large = || {
+            ApiError::new(
+                ErrorCode::AtomicTooLarge,
+                format!("atomic publish batch is too large: {}", limits.messages_max),
+            )
         };
-        if let Some(level) = publish_headers.api_level {
-            let level = std::str::from_utf8(level).ok().and_then(|level| level.parse::<u64>().ok());
-            if level.is_none_or(|level| level > API_LEVEL) {
-                self.abandon(id, "unsupported", ctx);
-                return Err(ErrorCode::ApiLevelRequired.into());
+        if !self.batches.contains_key(id) {
+            if count > limits.messages_max {
+                return Err(too_large());
             }
-        }
-        if publish_headers.expected_last_msg_id.is_some() {
-            self.abandon(id, "unsupported", ctx);
-            return Err(ApiError::new(
-                ErrorCode::AtomicHeaderUnsupported,
-                "atomic publish unsupported header used: Nats-Expected-Last-Msg-Id",
-            ));
-        }
-        if batch_seq == 1 {
-            if self.batches.len() >= BATCHES_MAX && !self.batches.contains_key(id) {
-                return Err(ErrorCode::AtomicTooManyInflight.into());
-            }
+            require(batch_seq == 1, ErrorCode::AtomicIncomplete)?;
+            require(self.count() < limits.open_max.atomic, ErrorCode::AtomicTooManyInflight)?;
             self.batches.insert(id.to_vec(), AtomicBatch::default());
         }
-        let Some(batch) = self.batches.get_mut(id).filter(|batch| batch.count + 1 == batch_seq) else {
+        if !matches!(publish_headers.batch_commit, None | Some(b"1" | b"eob")) {
+            self.discard(id);
+            return Err(ErrorCode::AtomicCommitInvalid.into());
+        }
+        if !publish_headers.api_level.is_none_or(supports_api_level) {
+            self.abandon(id, "unsupported", ctx);
+            return Err(ErrorCode::ApiLevelRequired.into());
+        }
+        let Some(batch) = self.batches.get_mut(id).filter(|batch| batch.count + 1 == batch_seq && count > 0) else {
             self.abandon(id, "incomplete", ctx);
             return Err(ErrorCode::AtomicIncomplete.into());
         };
-        if batch_seq > MESSAGES_MAX {
+        if count > limits.messages_max {
             self.abandon(id, "large", ctx);
-            return Err(ErrorCode::AtomicTooLarge.into());
+            return Err(too_large());
         }
-        let keep_message = match publish_headers.batch_commit {
-            None | Some(b"1") => true,
-            Some(b"eob") => false,
-            Some(_) => {
-                self.abandon(id, "unsupported", ctx);
-                return Err(ErrorCode::AtomicCommitInvalid.into());
-            }
-        };
-        (batch.count, batch.last_active_ns) = (batch_seq, ctx.time_ns);
-        if keep_message {
+        (batch.count, batch.last_active_ns) = (count, ctx.time_ns);
+        if !is_end {
             push_staged(&mut batch.messages, message, publish_headers.api_level.is_some(), false);
         }
         if publish_headers.batch_commit.is_none() {
             return Ok(PublishOutcome::Staged);
         }
         let batch = self.batches.remove(id).unwrap_or_default();
-        let messages = if keep_message { batch.messages } else { mark_last_as_commit(&batch.messages) };
-        commit(&messages, ingest, contents, ctx)
+        if is_end && ctx.format == Format::V1 {
+            return commit(&format1::mark_last_as_commit(&batch.messages), false, ingest, contents, ctx);
+        }
+        commit(&batch.messages, is_end, ingest, contents, ctx)
     }
 
-    fn abandon(&mut self, id: &[u8], reason: &str, ctx: &mut StreamContext<'_>) {
+    pub(super) fn count(&self) -> u64 {
+        self.batches.len() as u64
+    }
+
+    /// Drops a batch without an advisory.
+    pub(super) fn discard(&mut self, id: &[u8]) {
+        self.batches.remove(id);
+    }
+
+    pub(super) fn abandon(&mut self, id: &[u8], reason: &str, ctx: &mut StreamContext<'_>) {
         if self.batches.remove(id).is_some() && ctx.is_leader {
             let id = String::from_utf8_lossy(id);
             ctx.out.events.push(json!({"what": "batch_abandoned", "batch": id, "reason": reason}).to_string());
@@ -121,19 +123,19 @@ impl AtomicBatches {
     }
 
     /// Abandons batches that have timed out.
-    pub(super) fn expire(&mut self, ctx: &mut StreamContext<'_>) {
+    pub(super) fn expire(&mut self, timeout_ns: i64, ctx: &mut StreamContext<'_>) {
         while let Some(id) = self
             .batches
             .iter()
-            .find(|(_, batch)| batch.last_active_ns + IDLE_TIMEOUT_NS <= ctx.time_ns)
+            .find(|(_, batch)| batch.last_active_ns.saturating_add(timeout_ns) <= ctx.time_ns)
             .map(|(id, _)| id.clone())
         {
             self.abandon(&id, "timeout", ctx);
         }
     }
 
-    pub(super) fn due_ns(&self) -> Option<i64> {
-        self.batches.values().map(|batch| batch.last_active_ns + IDLE_TIMEOUT_NS).min()
+    pub(super) fn oldest_activity_ns(&self) -> Option<i64> {
+        self.batches.values().map(|batch| batch.last_active_ns).min()
     }
 
     pub(super) fn save(&self, out: &mut Vec<u8>) {
@@ -160,63 +162,45 @@ impl AtomicBatches {
     }
 }
 
-/// Stores all messages of a batch, or none.
+/// Stores all messages of a batch, or none. `mark_last` adds `Nats-Batch-Commit` to the last one.
 fn commit(
     messages: &[u8],
+    mark_last: bool,
     ingest: &mut Ingest,
     contents: &mut Contents<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
 ) -> Result<PublishOutcome, ApiError> {
-    let (mut staged, mut directives) = (StagedTotals::default(), Vec::new());
-    let (mut subjects, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    let (mut staged, mut admitted) = (StagedTotals::default(), Vec::new());
     for message in InboundMessages::new(messages) {
-        let publish_headers = PublishHeaders::parse(message.headers);
-        let is_first = staged.messages == 0;
-        if !is_first && publish_headers.expected_last_seq.is_some() {
-            return Err(ApiError::new(
-                ErrorCode::AtomicHeaderUnsupported,
-                "atomic publish unsupported header used: Nats-Expected-Last-Sequence",
-            ));
-        }
-        let seen = subjects.contains(publish_headers.expected_subject.unwrap_or(message.subject));
-        if seen && publish_headers.expected_last_subject_seq.is_some() {
-            return Err(ErrorCode::WrongLastSequenceInBatch.into());
-        }
-        let Admission::Accepted(admitted) =
-            ingest.admit(&message, &publish_headers, &staged, contents.store_mut(), ctx.config)?
-        else {
+        let headers = PublishHeaders::parse_as(message.headers, ctx.format);
+        check_supported(&headers)?;
+        let candidate = Candidate { message: &message, headers: &headers, staged: Some(&staged) };
+        let Admission::Accepted(directives) = candidate.admit(ingest, contents, ctx)? else {
             return Err(ErrorCode::AtomicDuplicateId.into());
         };
-        if publish_headers.msg_id.is_some_and(|id| !ids.insert(id)) {
-            return Err(ErrorCode::AtomicDuplicateId.into());
-        }
-        match admitted.rollup {
-            Some(Rollup::Subject) if subjects.contains(message.subject) => {
-                return Err(ApiError::new(ErrorCode::RollupFailed, "batch rollup sub invalid"));
-            }
-            Some(Rollup::All) if !is_first => {
-                return Err(ApiError::new(ErrorCode::RollupFailed, "batch rollup all invalid"))
-            }
-            _ => {}
-        }
-        staged.messages += 1;
-        staged.bytes +=
-            contents.store().message_size(message.subject.len(), message.headers.len(), message.payload.len());
-        subjects.insert(message.subject);
-        directives.push(admitted);
+        let stored = directives.rewrite(&message);
+        staged.add(&stored, &headers, contents.size_of(&stored));
+        admitted.push((message, headers, directives));
+    }
+    if let Some((message, _, directives)) = admitted.last_mut().filter(|_| mark_last) {
+        let mut marked = Vec::new();
+        push_with(&mut marked, directives.rewrite(message).headers, |out| push_line(out, "Nats-Batch-Commit", b"1"));
+        directives.headers = Some(marked);
     }
     let mut last = 0;
-    for (message, directives) in InboundMessages::new(messages).zip(&directives) {
-        last = ingest.store_admitted(&message, directives, contents, ctx);
+    for (message, headers, directives) in &admitted {
+        last = ingest.store_admitted(message, headers, directives, contents, ctx);
     }
-    match staged.messages {
-        0 => Err(ErrorCode::AtomicIncomplete.into()),
-        count => Ok(PublishOutcome::BatchCommitted(last, count)),
-    }
+    Ok(PublishOutcome::BatchCommitted(last, staged.messages))
+}
+
+pub(super) fn check_supported(headers: &PublishHeaders<'_>) -> Result<(), ApiError> {
+    let description = "atomic publish unsupported header used: Nats-Expected-Last-Msg-Id";
+    headers.expected_last_msg_id.map_or(Ok(()), |_| Err(ApiError::new(ErrorCode::AtomicHeaderUnsupported, description)))
 }
 
 /// Appends a staged message, without its `Nats-Required-Api-Level` header.
-fn push_staged(out: &mut Vec<u8>, message: &InboundMessage<'_>, has_level: bool, commits: bool) {
+pub(super) fn push_staged(out: &mut Vec<u8>, message: &InboundMessage<'_>, has_level: bool, commits: bool) {
     if !has_level && !commits {
         return InboundMessage { reply: b"", ..*message }.write(out);
     }
@@ -232,14 +216,4 @@ fn push_staged(out: &mut Vec<u8>, message: &InboundMessage<'_>, has_level: bool,
         },
     );
     InboundMessage { reply: b"", headers: &headers, ..*message }.write(out);
-}
-
-/// Returns the messages with `Nats-Batch-Commit` added to the last one.
-fn mark_last_as_commit(messages: &[u8]) -> Vec<u8> {
-    let mut all = Vec::with_capacity(messages.len() + 32);
-    let mut rest = InboundMessages::new(messages).peekable();
-    while let Some(message) = rest.next() {
-        push_staged(&mut all, &message, false, rest.peek().is_none());
-    }
-    all
 }

@@ -2,25 +2,29 @@
 //!
 //! The total is stored as `{"val":"<total>"}`. A subject without messages starts at zero.
 
+use std::collections::BTreeMap;
+
+use super::validation::require;
 use crate::api::{ApiError, StreamConfig};
-use crate::encoding::headers::PublishHeaders;
+use crate::encoding::headers::{fields, push_line, push_without, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
 use crate::store::{BlockStorage, Store};
 
 const PREFIX: &[u8] = b"{\"val\":\"";
+const SOURCES_HEADER: &str = "Nats-Counter-Sources";
 const SUFFIX: &[u8] = b"\"}";
 
 /// A signed decimal integer without leading zeros. Zero has no digits.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct BigInt {
+pub(crate) struct BigInt {
     negative: bool,
     digits: Vec<u8>,
 }
 
 impl BigInt {
     /// Reads digits with an optional sign.
-    fn parse(text: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         let (negative, digits) = match text.split_first()? {
             (b'-', digits) => (true, digits),
             (b'+', digits) => (false, digits),
@@ -34,7 +38,11 @@ impl BigInt {
         Some(Self { negative: negative && !digits.is_empty(), digits })
     }
 
-    fn plus(&self, other: &Self) -> Self {
+    pub(crate) fn negated(self) -> Self {
+        Self { negative: !self.negative && !self.digits.is_empty(), ..self }
+    }
+
+    pub(crate) fn plus(&self, other: &Self) -> Self {
         if self.negative == other.negative {
             return Self { negative: self.negative, digits: sum(&self.digits, &other.digits) };
         }
@@ -44,7 +52,7 @@ impl BigInt {
         Self { negative: large.negative && !digits.is_empty(), digits }
     }
 
-    fn write(&self, out: &mut Vec<u8>) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>) {
         if self.negative {
             out.push(b'-');
         }
@@ -89,35 +97,69 @@ fn normalize_digits(mut digits: Vec<u8>) -> Vec<u8> {
 }
 
 /// Validates a message's `Nats-Incr` header against the stream's counter setting.
-pub(super) fn check_counter(
-    store: &mut Store<impl BlockStorage>,
+pub(super) fn check_increment(
     config: &StreamConfig,
     message: &InboundMessage<'_>,
     publish_headers: &PublishHeaders<'_>,
 ) -> Result<(), ApiError> {
-    let Some(increment) = publish_headers.increment else {
-        return match config.allow_msg_counter {
-            true => Err(ErrorCode::IncrementMissing.into()),
-            false => Ok(()),
-        };
-    };
-    if !config.allow_msg_counter {
-        return Err(ErrorCode::CountersDisabled.into());
-    }
-    if !message.payload.is_empty() {
-        return Err(ErrorCode::CounterWithPayload.into());
-    }
+    require(publish_headers.increment.and_then(BigInt::parse).is_some(), ErrorCode::IncrementInvalid)?;
+    require(config.allow_msg_counter, ErrorCode::CountersDisabled)?;
+    require(message.payload.is_empty(), ErrorCode::CounterWithPayload)?;
     let expects = publish_headers.expected_last_seq.is_some()
         || publish_headers.expected_last_subject_seq.is_some()
+        || publish_headers.expected_subject.is_some()
         || publish_headers.expected_last_msg_id.is_some()
         || publish_headers.expected_stream.is_some();
-    if BigInt::parse(increment).is_none() || publish_headers.rollup.is_some() || expects {
-        return Err(ErrorCode::IncrementInvalid.into());
+    require(publish_headers.rollup.is_none() && !expects, ErrorCode::IncrementInvalid)
+}
+
+/// The state in a subject's last message.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Counter {
+    total: BigInt,
+    /// The share of the total that each stream and subject contributed through sourcing.
+    sources: BTreeMap<String, BTreeMap<String, String>>,
+}
+
+impl Counter {
+    /// Returns `None` if the subject's last message is not a valid counter.
+    pub(super) fn load(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option<Self> {
+        match store.subject_by_name(subject).map(|subject| subject.last) {
+            Some(last) => store.message(last).and_then(|message| Self::parse(message.headers, message.payload)),
+            None => Some(Self::default()),
+        }
     }
-    match counter_value(store, message.subject) {
-        Some(_) => Ok(()),
-        None => Err(ErrorCode::CounterBroken.into()),
+
+    pub(super) fn parse(headers: &[u8], payload: &[u8]) -> Option<Self> {
+        let sources =
+            match fields(headers).find(|(name, value)| *name == SOURCES_HEADER.as_bytes() && !value.is_empty()) {
+                Some((_, value)) => serde_json::from_slice(value).ok()?,
+                None => BTreeMap::new(),
+            };
+        Some(Self { total: BigInt::parse(payload.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?)?, sources })
     }
+
+    /// Returns `headers` with the sources carried over, or `None` if there are none.
+    pub(super) fn add_sources(&self, headers: &[u8]) -> Option<Vec<u8>> {
+        (!self.sources.is_empty()).then(|| {
+            let (sources, mut out) = (serde_json::to_vec(&self.sources).unwrap_or_default(), Vec::new());
+            let push_sources = |out: &mut Vec<u8>| push_line(out, SOURCES_HEADER, &sources);
+            push_without(&mut out, headers, |name| name == SOURCES_HEADER.as_bytes(), push_sources);
+            out
+        })
+    }
+
+    pub(super) fn payload_after(&self, increment: &[u8]) -> Vec<u8> {
+        let mut payload = PREFIX.to_vec();
+        self.total.plus(&BigInt::parse(increment).unwrap_or_default()).write(&mut payload);
+        payload.extend_from_slice(SUFFIX);
+        payload
+    }
+}
+
+/// Returns whether a subject is empty or has a total in its last message.
+pub(super) fn has_valid_total(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> bool {
+    counter_value(store, subject).is_some()
 }
 
 /// Returns a subject's total, or `None` if its last message is not a valid counter.
@@ -132,11 +174,7 @@ fn counter_value(store: &mut Store<impl BlockStorage>, subject: &[u8]) -> Option
 /// Returns the payload to store after adding `increment` to a subject's total.
 pub(super) fn counter_payload(store: &mut Store<impl BlockStorage>, subject: &[u8], increment: &[u8]) -> Vec<u8> {
     let total = counter_value(store, subject).unwrap_or_default();
-    let total = BigInt::parse(increment).map_or_else(|| total.clone(), |increment| total.plus(&increment));
-    let mut payload = PREFIX.to_vec();
-    total.write(&mut payload);
-    payload.extend_from_slice(SUFFIX);
-    payload
+    Counter { total, ..Counter::default() }.payload_after(increment)
 }
 
 #[cfg(test)]

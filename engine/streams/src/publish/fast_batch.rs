@@ -5,45 +5,151 @@
 
 use std::collections::BTreeMap;
 
-use super::ingest::Admission;
+use super::admission::{Admission, Candidate};
+use super::batch_limits::{AppliedLimits, ID_BYTES_MAX};
+use super::format1;
 use super::pub_ack::PublishOutcome;
-use super::validation::StagedTotals;
+use super::validation::{check_before_batch, require, supports_api_level, StagedTotals};
 use super::Ingest;
 use crate::api::{ApiError, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
-use crate::encoding::headers::PublishHeaders;
+use crate::encoding::headers::{parse_digits, without_header, PublishHeaders};
 use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
+use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 
 const REPLY_SUFFIX: &[u8] = b".$FI";
 /// Default and maximum number of messages between acks.
 const DEFAULT_ACK_INTERVAL: u64 = 10;
-const ACK_INTERVAL_MAX: u64 = 500;
-/// Maximum open batches per stream.
-const BATCHES_MAX: usize = 1000;
-const ID_BYTES_MAX: usize = 64;
-/// A batch is dropped after this long without a message.
-const IDLE_TIMEOUT_NS: i64 = 10_000_000_000;
+pub(super) const ACK_INTERVAL_MAX: u64 = 500;
 
 /// An open fast batch.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct FastBatch {
+#[derive(Debug, Default, Clone)]
+pub(super) struct FastBatch {
     /// Highest batch sequence received.
-    batch_seq: u64,
-    next_ack_at: u64,
+    pub(super) batch_seq: u64,
+    pub(super) next_ack_at: u64,
     /// Current number of messages between acks; grows to `requested_interval`.
-    ack_interval: u64,
-    requested_interval: u64,
+    pub(super) ack_interval: u64,
+    pub(super) requested_interval: u64,
     /// Messages stored. `last_seq` is the stream sequence of the latest.
-    count: u64,
-    last_seq: u64,
-    last_active_ns: i64,
+    pub(super) count: u64,
+    pub(super) last_seq: u64,
+    pub(super) last_active_ns: i64,
+    /// The gap mode of the first message.
+    fail_on_gap: bool,
+    /// The latest reply subject; empty until a message of format 2 arrives.
+    reply: Vec<u8>,
+}
+
+/// What a message does to its batch.
+enum Step {
+    Continue,
+    /// The batch ends with a PubAck.
+    End,
+    /// The batch ends with a PubAck for its only message, which is already stored under this sequence.
+    EndAsDuplicate(u64),
+}
+
+impl FastBatch {
+    /// Handles a message while the stream has `open` batches. An error ends the batch.
+    fn receive(
+        &mut self,
+        parsed: &BatchReply<'_>,
+        candidate: &Candidate<'_>,
+        open: u64,
+        ingest: &mut Ingest,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> Result<Step, ApiError> {
+        require(candidate.headers.api_level.is_none_or(supports_api_level), ErrorCode::ApiLevelRequired)?;
+        let (seq, expected) = (parsed.batch_seq, self.batch_seq.saturating_add(1));
+        if parsed.operation == Operation::Ping {
+            return Ok(self.ping(seq, open, ctx));
+        }
+        if seq != expected {
+            self.respond(&format_gap(expected, seq), ctx);
+            if self.fail_on_gap || seq < expected {
+                return Ok(Step::End);
+            }
+        }
+        self.batch_seq = seq - 1;
+        if parsed.operation == Operation::End {
+            return Ok(Step::End);
+        }
+        let commits = parsed.operation == Operation::Commit;
+        if seq == 1 && !commits && !ctx.config.no_ack {
+            self.send_ack(ctx);
+        }
+        match candidate.admit(ingest, contents, ctx) {
+            Ok(Admission::Accepted(directives)) => {
+                self.last_seq = ingest.store_admitted(candidate.message, candidate.headers, &directives, contents, ctx);
+                (self.batch_seq, self.count) = (seq, self.count + 1);
+                if !commits {
+                    self.ack_if_due(open, ctx);
+                }
+            }
+            Ok(Admission::Duplicate(stored_seq)) => {
+                self.batch_seq = seq;
+                self.ack_if_due(open, ctx);
+                if commits && parsed.fail_on_gap && seq == 1 {
+                    return Ok(Step::EndAsDuplicate(stored_seq));
+                }
+            }
+            Err(error) if parsed.fail_on_gap && seq == 1 => return Err(error),
+            Err(error) => {
+                self.respond(&format_error(seq, &error), ctx);
+                if parsed.fail_on_gap || commits {
+                    return Ok(Step::End);
+                }
+                self.batch_seq = seq;
+            }
+        }
+        Ok(if commits { Step::End } else { Step::Continue })
+    }
+
+    /// Repeats the last ack. `sent_seq` is the last sequence that the publisher has sent.
+    fn ping(&mut self, sent_seq: u64, open: u64, ctx: &mut StreamContext<'_>) -> Step {
+        if sent_seq > self.batch_seq {
+            self.respond(&format_gap(self.batch_seq + 1, sent_seq + 1), ctx);
+            if self.fail_on_gap {
+                return Step::End;
+            }
+            self.batch_seq = sent_seq;
+            if self.ack_if_due(open, ctx) {
+                return Step::Continue;
+            }
+        }
+        self.send_ack(ctx);
+        Step::Continue
+    }
+
+    /// Acks the last full interval. The interval then doubles or halves towards the batch's share of the maximum.
+    fn ack_if_due(&mut self, open: u64, ctx: &mut StreamContext<'_>) -> bool {
+        let Some(beyond) = self.batch_seq.checked_sub(self.next_ack_at) else { return false };
+        let acked = self.batch_seq - beyond % self.ack_interval;
+        let share = (ACK_INTERVAL_MAX / open).min(self.requested_interval).max(1);
+        self.ack_interval = share.clamp(self.ack_interval / 2, self.ack_interval * 2);
+        self.next_ack_at = acked.saturating_add(self.ack_interval);
+        self.send_ack(ctx);
+        true
+    }
+
+    fn send_ack(&self, ctx: &mut StreamContext<'_>) {
+        self.respond(&format_ack(self.next_ack_at.saturating_sub(self.ack_interval), self.ack_interval), ctx);
+    }
+
+    fn respond(&self, response: &str, ctx: &mut StreamContext<'_>) {
+        if ctx.is_leader && !self.reply.is_empty() {
+            ctx.out.send(ctx.address(), &self.reply, b"", b"", response.as_bytes());
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operation {
+pub(super) enum Operation {
     Start,
     Append,
     Commit,
@@ -53,16 +159,27 @@ enum Operation {
 
 /// A parsed fast batch reply subject.
 #[derive(Debug, PartialEq, Eq)]
-struct BatchReply<'a> {
-    id: &'a [u8],
-    ack_interval: u64,
-    /// Whether a gap ends the batch.
-    fail_on_gap: bool,
-    batch_seq: u64,
-    operation: Operation,
+pub(super) struct BatchReply<'a> {
+    pub(super) id: &'a [u8],
+    pub(super) ack_interval: u64,
+    /// Whether a gap or a rejected message ends the batch.
+    pub(super) fail_on_gap: bool,
+    pub(super) batch_seq: u64,
+    pub(super) operation: Operation,
 }
 
-fn parse_reply(reply: &[u8]) -> Option<BatchReply<'_>> {
+impl BatchReply<'_> {
+    fn has_valid_seq(&self) -> bool {
+        let valid = match self.operation {
+            Operation::Start => 1..2,
+            Operation::Append | Operation::End => 2..u64::MAX,
+            Operation::Commit | Operation::Ping => 1..u64::MAX,
+        };
+        valid.contains(&self.batch_seq)
+    }
+}
+
+pub(super) fn parse_reply(reply: &[u8], format: Format) -> Option<BatchReply<'_>> {
     let mut tokens = reply.strip_suffix(REPLY_SUFFIX)?.rsplit(|&byte| byte == b'.');
     let operation = match tokens.next()? {
         b"0" => Operation::Start,
@@ -78,15 +195,26 @@ fn parse_reply(reply: &[u8]) -> Option<BatchReply<'_>> {
         b"ok" => false,
         _ => return None,
     };
-    let ack_interval =
-        std::str::from_utf8(tokens.next()?).ok().and_then(|ack_interval| ack_interval.parse::<u16>().ok());
-    let ack_interval = ack_interval.filter(|&ack_interval| ack_interval > 0).map_or(DEFAULT_ACK_INTERVAL, u64::from);
+    let ack_interval = match format {
+        Format::V1 => std::str::from_utf8(tokens.next()?).ok().and_then(|text| text.parse::<u16>().ok()).map(u64::from),
+        Format::V2 => parse_digits(tokens.next()?),
+    };
+    let ack_interval = ack_interval.filter(|&ack_interval| ack_interval > 0).unwrap_or(DEFAULT_ACK_INTERVAL);
     let id = tokens.next()?;
     tokens.next()?;
     Some(BatchReply { id, ack_interval, fail_on_gap, batch_seq, operation })
 }
 
-fn format_ack(batch_seq: u64, ack_interval: u64) -> String {
+pub(super) fn format_gap(expected: u64, batch_seq: u64) -> String {
+    format!(r#"{{"type":"gap","last_seq":{expected},"seq":{batch_seq}}}"#)
+}
+
+pub(super) fn format_error(batch_seq: u64, error: &ApiError) -> String {
+    let error = serde_json::json!({"code": error.code, "err_code": error.err_code, "description": error.description});
+    format!(r#"{{"type":"err","seq":{batch_seq},"error":{error}}}"#)
+}
+
+pub(super) fn format_ack(batch_seq: u64, ack_interval: u64) -> String {
     format!(r#"{{"type":"ack","seq":{batch_seq},"msgs":{ack_interval}}}"#)
 }
 
@@ -103,118 +231,120 @@ pub(super) struct FastBatches {
 }
 
 impl FastBatches {
-    /// Handles a fast batch message and sends an ack if one is due.
+    /// Handles a fast batch message and sends an ack if one is due. `state` is the publisher's own reply subject.
     pub(super) fn publish(
         &mut self,
         message: &InboundMessage<'_>,
-        publish_headers: &PublishHeaders<'_>,
+        state: &[u8],
+        limits: &AppliedLimits,
         ingest: &mut Ingest,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<PublishOutcome, ApiError> {
-        if !ctx.config.allow_batched {
-            return Err(ErrorCode::BatchDisabled.into());
+        let publish_headers = &PublishHeaders::parse_as(message.headers, ctx.format);
+        if ctx.format == Format::V1 {
+            return format1::publish_fast(&mut self.batches, message, publish_headers, ingest, contents, ctx);
         }
-        let Some(parsed) = parse_reply(message.reply) else { return Err(ErrorCode::BatchPatternInvalid.into()) };
-        if parsed.id.is_empty() || parsed.id.len() > ID_BYTES_MAX {
-            return Err(ErrorCode::BatchIdInvalid.into());
-        }
-        let existing = self.batches.get(parsed.id).copied();
-        let starts = existing.is_none() || (parsed.operation == Operation::Start && parsed.batch_seq == 1);
-        if starts && (parsed.batch_seq != 1 || parsed.operation == Operation::Ping) {
-            return Err(ErrorCode::BatchIdUnknown.into());
-        }
-        if existing.is_none() && self.batches.len() >= BATCHES_MAX {
-            return Err(ErrorCode::BatchTooManyInflight.into());
-        }
-        let mut batch = existing.filter(|_| !starts).unwrap_or_default();
-        if starts {
-            batch.requested_interval = parsed.ack_interval.min(ACK_INTERVAL_MAX);
-            batch.ack_interval = if self.batches.is_empty() { batch.requested_interval } else { 1 };
-            batch.next_ack_at = batch.ack_interval;
-        }
-        batch.last_active_ns = ctx.time_ns;
-        if parsed.operation == Operation::Ping {
-            respond(message, &format_ack(batch.batch_seq, batch.ack_interval), ctx);
+        check_before_batch(message, ctx.config)?;
+        require(ctx.config.allow_batched, ErrorCode::BatchDisabled)?;
+        let parsed = parse_reply(state, ctx.format).filter(BatchReply::has_valid_seq);
+        let parsed = parsed.ok_or(ErrorCode::BatchPatternInvalid)?;
+        require(parsed.id.len() <= ID_BYTES_MAX, ErrorCode::BatchIdInvalid)?;
+        if parsed.batch_seq == 1 && !self.batches.contains_key(parsed.id) {
+            require(self.count() < limits.open_max.fast, ErrorCode::BatchTooManyInflight)?;
+            let requested_interval = parsed.ack_interval.min(ACK_INTERVAL_MAX);
+            let ack_interval = if self.batches.is_empty() { requested_interval } else { 1 };
+            let batch =
+                FastBatch { requested_interval, ack_interval, next_ack_at: ack_interval, ..FastBatch::default() };
             self.batches.insert(parsed.id.to_vec(), batch);
-            return Ok(PublishOutcome::Responded);
         }
-        let mut ends = matches!(parsed.operation, Operation::Commit | Operation::End);
-        let missing = parsed.batch_seq > batch.batch_seq + 1;
-        if missing {
-            let (expected, batch_seq) = (batch.batch_seq + 1, parsed.batch_seq);
-            respond(message, &format!(r#"{{"type":"gap","last_seq":{expected},"seq":{batch_seq}}}"#), ctx);
-            ends |= parsed.fail_on_gap;
+        let open = self.count();
+        let batch = self.batches.get_mut(parsed.id).ok_or(ErrorCode::BatchIdUnknown)?;
+        if batch.reply.is_empty() {
+            batch.fail_on_gap = parsed.fail_on_gap;
         }
-        let stores = parsed.batch_seq > batch.batch_seq
-            && parsed.operation != Operation::End
-            && !(missing && parsed.fail_on_gap);
-        if stores {
-            match ingest.admit(message, publish_headers, &StagedTotals::default(), contents.store_mut(), ctx.config) {
-                Ok(Admission::Accepted(directives)) => {
-                    batch.last_seq = ingest.store_admitted(message, &directives, contents, ctx);
-                    batch.count += 1;
-                }
-                Ok(Admission::Duplicate(_)) => {}
-                Err(ApiError { code, err_code, description }) => {
-                    let (batch_seq, text) = (parsed.batch_seq, serde_json::to_string(&description).unwrap_or_default());
-                    let error = format!(r#"{{"code":{code},"err_code":{err_code},"description":{text}}}"#);
-                    respond(message, &format!(r#"{{"type":"err","seq":{batch_seq},"error":{error}}}"#), ctx);
-                }
-            }
-        }
-        batch.batch_seq = batch.batch_seq.max(parsed.batch_seq);
-        if ends {
-            self.batches.remove(parsed.id);
-            return Ok(PublishOutcome::FastBatchEnded(
-                batch.last_seq,
-                batch.count,
-                String::from_utf8_lossy(parsed.id).into_owned(),
-            ));
-        }
-        if starts {
-            respond(message, &format_ack(0, batch.ack_interval), ctx);
-        }
-        if batch.batch_seq >= batch.next_ack_at {
-            if self.batches.len() <= 1 {
-                batch.ack_interval = (batch.ack_interval * 2).min(batch.requested_interval);
-            }
-            batch.next_ack_at = batch.batch_seq + batch.ack_interval;
-            respond(message, &format_ack(batch.batch_seq, batch.ack_interval), ctx);
-        }
-        self.batches.insert(parsed.id.to_vec(), batch);
-        Ok(PublishOutcome::Responded)
+        message.reply.clone_into(&mut batch.reply);
+        batch.last_active_ns = ctx.time_ns;
+        let stripped = publish_headers.api_level.map(|_| without_header(message.headers, b"Nats-Required-Api-Level"));
+        let message = &InboundMessage { headers: stripped.as_deref().unwrap_or(message.headers), ..*message };
+        let candidate = Candidate { message, headers: publish_headers, staged: Some(StagedTotals::none()) };
+        let id = || String::from_utf8_lossy(parsed.id).into_owned();
+        let outcome = match batch.receive(&parsed, &candidate, open, ingest, contents, ctx) {
+            Ok(Step::Continue) => return Ok(PublishOutcome::Responded),
+            Ok(Step::End) => Ok(PublishOutcome::FastBatchEnded(batch.last_seq, batch.batch_seq, id())),
+            Ok(Step::EndAsDuplicate(seq)) => Ok(PublishOutcome::FastBatchDuplicate(seq, id())),
+            Err(error) => Err(error),
+        };
+        self.batches.remove(parsed.id);
+        outcome
     }
 
-    pub(super) fn expire(&mut self, now_ns: i64) {
+    pub(super) fn count(&self) -> u64 {
+        self.batches.len() as u64
+    }
+
+    /// Repeats each batch's last ack, which the previous leader may not have sent.
+    pub(super) fn resend_acks(&self, ctx: &mut StreamContext<'_>) {
+        self.batches.values().for_each(|batch| batch.send_ack(ctx));
+    }
+
+    pub(super) fn oldest_activity_ns(&self) -> Option<i64> {
+        self.batches.values().map(|batch| batch.last_active_ns).min()
+    }
+
+    pub(super) fn expire(&mut self, timeout_ns: i64, now_ns: i64) {
         if !self.batches.is_empty() {
-            self.batches.retain(|_, batch| batch.last_active_ns + IDLE_TIMEOUT_NS > now_ns);
+            self.batches.retain(|_, batch| batch.last_active_ns.saturating_add(timeout_ns) > now_ns);
         }
     }
 
-    pub(super) fn save(&self, out: &mut Vec<u8>) {
+    pub(super) fn save(&self, format: Format, out: &mut Vec<u8>) {
         out.extend_from_slice(&(self.batches.len() as u32).to_le_bytes());
         for (id, batch) in &self.batches {
             push_string(out, id);
-            let FastBatch { batch_seq, next_ack_at, ack_interval, requested_interval, count, last_seq, last_active_ns } =
-                *batch;
+            let FastBatch {
+                batch_seq,
+                next_ack_at,
+                ack_interval,
+                requested_interval,
+                count,
+                last_seq,
+                last_active_ns,
+                ..
+            } = *batch;
             for part in
                 [batch_seq, next_ack_at, ack_interval, requested_interval, count, last_seq, last_active_ns as u64]
             {
                 out.extend_from_slice(&part.to_le_bytes());
             }
+            if format >= Format::V2 {
+                out.push(batch.fail_on_gap.into());
+                push_string(out, &batch.reply);
+            }
         }
     }
 
-    pub(super) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    pub(super) fn restore(&mut self, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         for _ in 0..rest.u32()? {
             let id = rest.string()?.to_vec();
             let (batch_seq, next_ack_at, ack_interval) = (rest.u64()?, rest.u64()?, rest.u64()?);
             let (requested_interval, count, last_seq) = (rest.u64()?, rest.u64()?, rest.u64()?);
             let last_active_ns = rest.i64()?;
+            let (fail_on_gap, reply) =
+                if format >= Format::V2 { (rest.u8()? == 1, rest.string()?.to_vec()) } else { (false, Vec::new()) };
             self.batches.insert(
                 id,
-                FastBatch { batch_seq, next_ack_at, ack_interval, requested_interval, count, last_seq, last_active_ns },
+                FastBatch {
+                    batch_seq,
+                    next_ack_at,
+                    ack_interval,
+                    requested_interval,
+                    count,
+                    last_seq,
+                    last_active_ns,
+                    fail_on_gap,
+                    reply,
+                },
             );
         }
         Some(())
@@ -225,18 +355,13 @@ impl FastBatches {
     }
 }
 
-fn respond(message: &InboundMessage<'_>, response: &str, ctx: &mut StreamContext<'_>) {
-    if ctx.is_leader && !ctx.config.no_ack {
-        ctx.out.send(ctx.address(), message.reply, b"", b"", response.as_bytes());
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn parses_reply_subjects() {
+        let parse_reply = |reply: &'static [u8]| parse_reply(reply, Format::V2);
         let want =
             BatchReply { id: b"b", ack_interval: 20, fail_on_gap: true, batch_seq: 3, operation: Operation::Append };
         assert_eq!(parse_reply(b"_INBOX.x.b.20.fail.3.1.$FI"), Some(want));

@@ -1,38 +1,23 @@
-//! Admits and stores single messages, whether they come from a client, a batch or a source.
+//! Stores single messages, whether they come from a client, a batch or a source.
 
 use natsfleet_core::subjects::subject::has_wildcard;
 
-use super::counters::{check_counter, counter_payload};
+use super::admission::StoreDirectives;
+use super::counters::counter_payload;
 use super::dedupe::Dedupe;
 use super::republish::Republisher;
-use super::validation::{check_discard_new, parse_rollup, validate_headers, Rollup, StagedTotals};
-use crate::api::{ApiError, ClockStep, Discard, StreamConfig, StreamContext};
+use super::schedules::KnownZones;
+use super::validation::{parse_rollup, Rollup};
+use crate::api::{ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
-use crate::encoding::headers::{push_number, push_without, PublishHeaders, Ttl};
+use crate::encoding::headers::{parse_ttl_as, push_number, push_without, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
-use crate::error_codes::ErrorCode;
+use crate::formats::Format;
 use crate::retention::Contents;
-use crate::store::{BlockStorage, Store};
+use crate::schedule::{ScheduleHeaders, PURGE};
+use crate::store::BlockStorage;
 
-/// Maximum stored size of a message.
-const RECORD_BYTES_MAX: u64 = 32 << 20;
-const HEADERS_BYTES_MAX: usize = 65_535;
 const SECOND_NS: i64 = 1_000_000_000;
-
-/// The validated TTL and rollup of an accepted message.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct StoreDirectives {
-    ttl: Ttl,
-    pub(super) rollup: Option<Rollup>,
-}
-
-/// The result of validating a publish.
-pub(super) enum Admission {
-    /// The message can be stored.
-    Accepted(StoreDirectives),
-    /// The message is already stored under this sequence.
-    Duplicate(u64),
-}
 
 /// Stores messages and tracks their IDs.
 #[derive(Debug)]
@@ -41,78 +26,55 @@ pub(crate) struct Ingest {
     /// `Nats-Msg-Id` of the last publish; empty if it had none.
     last_msg_id: Vec<u8>,
     republisher: Option<Republisher>,
+    pub(super) zones: KnownZones,
     /// Reusable buffer for rewritten headers.
     headers: Vec<u8>,
 }
 
 impl Ingest {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { dedupe: Dedupe::new(seed), last_msg_id: Vec::new(), republisher: None, headers: Vec::new() }
+        Self {
+            dedupe: Dedupe::new(seed),
+            last_msg_id: Vec::new(),
+            republisher: None,
+            zones: KnownZones::default(),
+            headers: Vec::new(),
+        }
     }
 
     pub(crate) fn configure(&mut self, config: &StreamConfig) {
         self.republisher = config.republish.as_ref().and_then(Republisher::new);
     }
 
-    /// Validates a publish without changing state, as if `staged` were already stored.
-    pub(super) fn admit(
-        &self,
-        inbound: &InboundMessage<'_>,
-        publish_headers: &PublishHeaders<'_>,
-        staged: &StagedTotals,
-        store: &mut Store<impl BlockStorage>,
-        config: &StreamConfig,
-    ) -> Result<Admission, ApiError> {
-        let size = store.message_size(inbound.subject.len(), inbound.headers.len(), inbound.payload.len());
-        if size > RECORD_BYTES_MAX {
-            return Err(ApiError::new(ErrorCode::StoreFailed, "message too large"));
-        }
-        if config.sealed {
-            return Err(ErrorCode::StreamSealed.into());
-        }
-        if publish_headers.increment.is_some() || config.allow_msg_counter {
-            check_counter(store, config, inbound, publish_headers)?;
-        }
-        let mut directives = StoreDirectives { ttl: Ttl::StreamDefault, rollup: None };
-        if !inbound.headers.is_empty() {
-            directives.ttl = validate_headers(store, config, inbound, publish_headers)?;
-            if let Some(seq) = publish_headers.msg_id.and_then(|id| self.dedupe.find(id)) {
-                return Ok(Admission::Duplicate(seq));
-            }
-            if publish_headers.expected_last_msg_id.is_some_and(|id| id != self.last_msg_id) {
-                let last = String::from_utf8_lossy(&self.last_msg_id);
-                return Err(ApiError::new(ErrorCode::WrongLastMsgId, format!("wrong last msg ID: {last}")));
-            }
-            directives.rollup = parse_rollup(config, publish_headers)?;
-        }
-        let limit = config.max_msg_size;
-        if limit >= 0 && (inbound.headers.len() + inbound.payload.len()) as i64 > limit {
-            return Err(ErrorCode::MessageTooLarge.into());
-        }
-        if inbound.headers.len() > HEADERS_BYTES_MAX {
-            return Err(ErrorCode::HeadersTooLarge.into());
-        }
-        if config.discard == Discard::New {
-            check_discard_new(store, config, inbound.subject, size, directives.rollup.is_some(), staged)?;
-        }
-        Ok(Admission::Accepted(directives))
+    /// Stores a message that the stream produced itself: a scheduled message or a subject delete marker.
+    pub(crate) fn store_generated(
+        &mut self,
+        message: &InboundMessage<'_>,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) {
+        let headers = PublishHeaders::parse_as(message.headers, ctx.format);
+        let ttl = headers.ttl.filter(|_| ctx.config.allow_msg_ttl).and_then(|ttl| parse_ttl_as(ttl, ctx.format));
+        let rollup = parse_rollup(ctx.config, &headers).unwrap_or_default();
+        let directives = StoreDirectives { ttl: ttl.unwrap_or_default(), rollup, ..StoreDirectives::default() };
+        self.store_admitted(message, &headers, &directives, contents, ctx);
     }
 
     /// Stores a message that was admitted.
     pub(super) fn store_admitted(
         &mut self,
         inbound: &InboundMessage<'_>,
+        publish_headers: &PublishHeaders<'_>,
         directives: &StoreDirectives,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> u64 {
-        let publish_headers = PublishHeaders::parse(inbound.headers);
         let seq = match publish_headers.increment {
-            Some(increment) => {
+            Some(increment) if ctx.format == Format::V1 => {
                 let payload = counter_payload(contents.store_mut(), inbound.subject, increment);
                 self.store_message(&InboundMessage { payload: &payload, ..*inbound }, directives.ttl, contents, ctx)
             }
-            None => self.store_message(inbound, directives.ttl, contents, ctx),
+            _ => self.store_message(&directives.rewrite(inbound), directives.ttl, contents, ctx),
         };
         match publish_headers.msg_id {
             Some(id) => {
@@ -124,16 +86,16 @@ impl Ingest {
             }
             None => self.last_msg_id.clear(),
         }
-        match directives.rollup {
-            // Clients purge a key prefix by publishing a rollup to a wildcard subject.
-            Some(Rollup::Subject) if has_wildcard(inbound.subject) => {
-                contents.purge(&String::from_utf8_lossy(inbound.subject), 0, 1, ctx);
+        if let Some(rollup) = directives.rollup {
+            roll_up(rollup, inbound.subject, seq, contents, ctx);
+        }
+        if publish_headers.schedules {
+            let schedule = ScheduleHeaders::parse(inbound.headers);
+            // The index has not seen a message that interest retention discarded.
+            contents.schedules_mut().0.advance(seq, &schedule);
+            if let (Some(scheduler), Some(PURGE)) = (schedule.scheduler, schedule.next) {
+                contents.trim_subject(scheduler, 0, ctx);
             }
-            Some(Rollup::Subject) => contents.trim_subject(inbound.subject, 1, ctx),
-            Some(Rollup::All) => {
-                contents.remove_before(seq);
-            }
-            None => {}
         }
         seq
     }
@@ -149,7 +111,7 @@ impl Ingest {
         if contents.lacks_interest(inbound.subject, ctx) {
             return contents.store_mut().skip_message(ctx.time_ns);
         }
-        let marker_ttl = ctx.config.subject_delete_marker_ttl;
+        let marker_ttl = ctx.marker_ttl_ns();
         let ttl = match requested_ttl {
             Ttl::After(ns) if marker_ttl > ns && ctx.config.max_msgs_per_subject != 1 => Ttl::After(marker_ttl),
             ttl => ttl,
@@ -175,6 +137,15 @@ impl Ingest {
         }
         contents.enforce_limits(inbound.subject, ctx);
         seq
+    }
+
+    pub(super) fn last_msg_id(&self) -> &[u8] {
+        &self.last_msg_id
+    }
+
+    /// Returns the sequence under which `id` was stored within the duplicate window.
+    pub(super) fn find_id(&self, id: &[u8]) -> Option<u64> {
+        self.dedupe.find(id)
     }
 
     /// Returns whether `id` is in the duplicate window.
@@ -212,5 +183,26 @@ impl Ingest {
 
     pub(crate) fn restore_window(&mut self, rest: &mut Reader<'_>) -> Option<()> {
         self.dedupe.restore(rest)
+    }
+}
+
+/// Removes the messages that message `seq` supersedes.
+fn roll_up(
+    rollup: Rollup,
+    subject: &[u8],
+    seq: u64,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) {
+    let keep = u64::from(ctx.format == Format::V1 || contents.store().subject_of(seq).is_some());
+    match rollup {
+        // Clients purge a key prefix by publishing a rollup to a wildcard subject.
+        Rollup::Subject if has_wildcard(subject) => {
+            contents.purge(&String::from_utf8_lossy(subject), 0, keep, ctx);
+        }
+        Rollup::Subject => contents.trim_subject(subject, keep, ctx),
+        Rollup::All => {
+            contents.remove_before(seq);
+        }
     }
 }

@@ -1,31 +1,47 @@
 //! The publish path: validation, deduplication, storage and the PubAck.
 
+mod admission;
 mod atomic_batch;
+mod batch_limits;
 mod counters;
+mod dead_letter;
 mod dedupe;
+mod dry_run;
 mod fast_batch;
+mod format1;
 mod ingest;
 mod pub_ack;
+mod records;
 mod republish;
+mod schedules;
 mod validation;
 
+pub use batch_limits::{BatchLimits, OpenBatches};
 pub(crate) use ingest::Ingest;
 pub(crate) use pub_ack::send_rejection;
+pub(crate) use schedules::due_records;
 
 use natsfleet_core::collections::hash::Rng;
+use natsfleet_core::imports::imported_batch_reply;
 use natsfleet_core::subjects::mapping::Transform;
 
 use crate::api::{compile_transform, ApiError, ClockStep, StreamConfig, StreamContext};
 use crate::encoding::binary::Reader;
-use crate::encoding::headers::PublishHeaders;
+use crate::encoding::headers::{without_header, without_status, PublishHeaders};
 use crate::entry::InboundMessage;
+use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
+use admission::{Admission, Candidate};
 use atomic_batch::AtomicBatches;
+use batch_limits::AppliedLimits;
 use fast_batch::{is_fast_batch, FastBatches};
-use ingest::Admission;
 use pub_ack::{PubAckWriter, PublishOutcome};
-use validation::StagedTotals;
+use records::PublisherRecord;
+
+pub(crate) use admission::{HEADERS_BYTES_MAX, RECORD_BYTES_MAX};
+pub(crate) use counters::BigInt;
+pub(crate) use validation::{check_discard_new, StagedTotals};
 
 /// The protocol with publishing clients: the subject transform, open batches and responses.
 #[derive(Debug, Default)]
@@ -35,6 +51,9 @@ pub(crate) struct Publisher {
     subject: Vec<u8>,
     atomic_batches: AtomicBatches,
     fast_batches: FastBatches,
+    limits: AppliedLimits,
+    /// The limits that this node last proposed. Not replicated.
+    proposed_limits: AppliedLimits,
     acks: PubAckWriter,
 }
 
@@ -59,19 +78,12 @@ impl Publisher {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) {
-        let outcome = match &self.transform {
-            Some(transform) if transform.matches(inbound.subject) => {
-                let mut subject = std::mem::take(&mut self.subject);
-                // Seeded from replicated state, so that every replica maps the subject identically.
-                let mut rng = Rng::new(contents.store().totals().last_seq);
-                transform.apply(inbound.subject, &mut |bound| rng.below(bound), &mut subject);
-                let outcome =
-                    self.process_publish(&InboundMessage { subject: &subject, ..*inbound }, ingest, contents, ctx);
-                self.subject = subject;
-                outcome
-            }
-            _ => self.process_publish(inbound, ingest, contents, ctx),
-        };
+        // Clients would take a delivered message with a status for a control message.
+        let stripped = without_status(inbound.headers).filter(|_| ctx.format >= Format::V2);
+        let inbound = &InboundMessage { headers: stripped.as_deref().unwrap_or(inbound.headers), ..*inbound };
+        let outcome = self.with_transform(inbound, contents.store().totals().last_seq, |publisher, message| {
+            publisher.process_publish(message, ingest, contents, ctx)
+        });
         if !ctx.is_leader {
             return;
         }
@@ -81,6 +93,25 @@ impl Publisher {
         }
     }
 
+    /// Calls `action` with the message under its transformed subject. `seed` must come from replicated state, so that
+    /// every replica maps the subject identically.
+    #[inline]
+    fn with_transform<T>(
+        &mut self,
+        inbound: &InboundMessage<'_>,
+        seed: u64,
+        action: impl FnOnce(&mut Self, &InboundMessage<'_>) -> T,
+    ) -> T {
+        let Some(transform) = self.transform.as_ref().filter(|transform| transform.matches(inbound.subject)) else {
+            return action(self, inbound);
+        };
+        let (mut subject, mut rng) = (std::mem::take(&mut self.subject), Rng::new(seed));
+        transform.apply(inbound.subject, &mut |bound| rng.below(bound), &mut subject);
+        let result = action(self, &InboundMessage { subject: &subject, ..*inbound });
+        self.subject = subject;
+        result
+    }
+
     fn process_publish(
         &mut self,
         inbound: &InboundMessage<'_>,
@@ -88,30 +119,89 @@ impl Publisher {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<PublishOutcome, ApiError> {
-        let publish_headers = PublishHeaders::parse(inbound.headers);
         if is_fast_batch(inbound.reply) {
-            return self.fast_batches.publish(inbound, &publish_headers, ingest, contents, ctx);
+            return self.fast_batches.publish(inbound, inbound.reply, &self.limits, ingest, contents, ctx);
         }
+        if let Some(state) = imported_batch_reply(inbound.reply, inbound.headers).filter(|_| ctx.format >= Format::V2) {
+            let headers = &without_header(inbound.headers, b"Nats-Request-Info");
+            let message = &InboundMessage { headers, ..*inbound };
+            return self.fast_batches.publish(message, state.as_bytes(), &self.limits, ingest, contents, ctx);
+        }
+        let publish_headers = PublishHeaders::parse_as(inbound.headers, ctx.format);
         if publish_headers.batch.is_some() {
-            return self.atomic_batches.stage(inbound, &publish_headers, ingest, contents, ctx);
+            return self.atomic_batches.stage(inbound, &publish_headers, &self.limits, ingest, contents, ctx);
         }
-        match ingest.admit(inbound, &publish_headers, &StagedTotals::default(), contents.store_mut(), ctx.config)? {
+        let candidate = Candidate { message: inbound, headers: &publish_headers, staged: None };
+        match candidate.admit(ingest, contents, ctx)? {
             Admission::Duplicate(seq) => Ok(PublishOutcome::Duplicate(seq)),
             Admission::Accepted(directives) => {
-                Ok(PublishOutcome::Stored(ingest.store_admitted(inbound, &directives, contents, ctx)))
+                Ok(PublishOutcome::Stored(ingest.store_admitted(inbound, &publish_headers, &directives, contents, ctx)))
             }
         }
     }
 
-    /// Drops the batches that have timed out.
-    pub(crate) fn expire(&mut self, ctx: &mut StreamContext<'_>) {
-        self.atomic_batches.expire(ctx);
-        self.fast_batches.expire(ctx.time_ns);
+    /// Returns the records that replicas need in order to check `publishes` as this node would.
+    pub(crate) fn prepare(
+        &mut self,
+        publishes: &[u8],
+        limits: BatchLimits,
+        elsewhere: OpenBatches,
+        ingest: &Ingest,
+        config: &StreamConfig,
+    ) -> Vec<u8> {
+        let mut records = Vec::new();
+        if config.allow_atomic || config.allow_batched {
+            let limits = AppliedLimits::new(limits, elsewhere);
+            // An earlier proposal may be in flight or lost.
+            if limits != std::mem::replace(&mut self.proposed_limits, limits) || limits != self.limits {
+                PublisherRecord::Limits(limits).write(&mut records);
+            }
+        }
+        if config.allow_msg_schedules {
+            ingest.zones.announce(publishes, &mut records);
+        }
+        records
     }
 
-    /// Returns when the next atomic batch times out. Fast batches need no timer, because they expire without an event.
+    /// Applies a `Publisher` record. Returns whether it was for a scheduled message.
+    pub(crate) fn apply(
+        &mut self,
+        body: Reader<'_>,
+        ingest: &mut Ingest,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) -> bool {
+        let Some(record) = PublisherRecord::read(body) else { return false };
+        match record {
+            PublisherRecord::Limits(limits) => self.limits = limits,
+            PublisherRecord::Zone(name) => ingest.zones.add(name),
+            PublisherRecord::Fire(firing, _) if ctx.config.sealed || !contents.schedules().is_pending(firing) => {}
+            PublisherRecord::Fire(_, message) => {
+                let seed = contents.store().totals().last_seq;
+                self.with_transform(&message, seed, |_, message| ingest.store_generated(message, contents, ctx));
+            }
+        }
+        matches!(record, PublisherRecord::Fire(..))
+    }
+
+    pub(crate) fn open_batches(&self) -> OpenBatches {
+        OpenBatches { atomic: self.atomic_batches.count(), fast: self.fast_batches.count() }
+    }
+
+    pub(crate) fn on_leader_change(&self, ctx: &mut StreamContext<'_>) {
+        self.fast_batches.resend_acks(ctx);
+    }
+
+    /// Drops the batches that have timed out.
+    pub(crate) fn expire(&mut self, ctx: &mut StreamContext<'_>) {
+        self.atomic_batches.expire(self.limits.timeout_ns, ctx);
+        self.fast_batches.expire(self.limits.timeout_ns, ctx.time_ns);
+    }
+
+    /// Returns when the next batch times out.
     pub(crate) fn due_ns(&self) -> Option<i64> {
-        self.atomic_batches.due_ns()
+        let oldest = [self.atomic_batches.oldest_activity_ns(), self.fast_batches.oldest_activity_ns()];
+        Some(oldest.into_iter().flatten().min()?.saturating_add(self.limits.timeout_ns))
     }
 
     pub(crate) fn on_clock_step(&mut self, step: ClockStep) {
@@ -119,13 +209,22 @@ impl Publisher {
         self.fast_batches.restart_timeouts(step.to_ns);
     }
 
-    pub(crate) fn save(&self, out: &mut Vec<u8>) {
+    pub(crate) fn save(&self, ingest: &Ingest, format: Format, out: &mut Vec<u8>) {
         self.atomic_batches.save(out);
-        self.fast_batches.save(out);
+        self.fast_batches.save(format, out);
+        if format >= Format::V2 {
+            self.limits.write(out);
+            ingest.zones.save(out);
+        }
     }
 
-    pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+    pub(crate) fn restore(&mut self, ingest: &mut Ingest, format: Format, rest: &mut Reader<'_>) -> Option<()> {
         self.atomic_batches.restore(rest)?;
-        self.fast_batches.restore(rest)
+        self.fast_batches.restore(format, rest)?;
+        if format >= Format::V2 {
+            self.limits = AppliedLimits::read(rest)?;
+            ingest.zones.restore(rest)?;
+        }
+        Some(())
     }
 }

@@ -17,6 +17,8 @@ pub(super) enum PublishOutcome {
     BatchCommitted(u64, u64),
     /// Ended a fast batch: last sequence, message count and batch ID.
     FastBatchEnded(u64, u64, String),
+    /// Ended a fast batch whose only message is a duplicate: its sequence and the batch ID.
+    FastBatchDuplicate(u64, String),
     /// Any response has already been sent.
     Responded,
 }
@@ -44,7 +46,12 @@ impl PubAckWriter {
         store: &mut Store<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) {
-        if inbound.reply.is_empty() || ctx.config.no_ack || matches!(outcome, PublishOutcome::Responded) {
+        let ends_fast_batch =
+            matches!(outcome, PublishOutcome::FastBatchEnded(..) | PublishOutcome::FastBatchDuplicate(..));
+        if inbound.reply.is_empty()
+            || (ctx.config.no_ack && !ends_fast_batch)
+            || matches!(outcome, PublishOutcome::Responded)
+        {
             return;
         }
         let counter_payload = match outcome {
@@ -66,6 +73,10 @@ impl PubAckWriter {
                 self.push_batch_ack(out, *seq, &String::from_utf8_lossy(id), *count);
             }
             PublishOutcome::FastBatchEnded(seq, count, id) => self.push_batch_ack(out, *seq, id, *count),
+            PublishOutcome::FastBatchDuplicate(seq, id) => {
+                let id = serde_json::to_string(id).unwrap_or_default();
+                self.push_ack(out, *seq, format!(r#","duplicate": true,"batch":{id},"count":1}}"#).as_bytes());
+            }
             PublishOutcome::Stored(seq) => self.push_ack(out, *seq, b"}"),
             PublishOutcome::Duplicate(seq) => self.push_ack(out, *seq, b",\"duplicate\": true}"),
         });

@@ -1,6 +1,7 @@
 //! Republishing of stored messages.
 
 use natsfleet_core::subjects::mapping::Transform;
+use natsfleet_core::subjects::subject::is_valid_literal;
 
 use crate::api::{compile_transform, RepublishConfig, StreamContext};
 use crate::encoding::headers::{push_number, push_with};
@@ -37,6 +38,9 @@ impl Republisher {
     ) {
         let Some(message) = store.message(seq) else { return };
         self.transform.apply(message.subject, &mut |bound| ctx.rng.below(bound), &mut self.subject);
+        if !is_valid_literal(&self.subject) {
+            return;
+        }
         let mut builder = ctx.out.begin_message(ctx.address());
         builder.subject(|out| out.extend_from_slice(&self.subject));
         builder.headers(|out| {

@@ -1,16 +1,67 @@
 //! Checks of a publish against the stream's configuration and stored messages.
 
-use crate::api::{ApiError, StreamConfig};
-use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::counters::Counter;
+use crate::api::{ApiError, StreamConfig, API_LEVEL};
+use crate::encoding::headers::PublishHeaders;
 use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
+use crate::schedule::ScheduleHeaders;
 use crate::store::{BlockStorage, Store};
 
 /// Totals of the preceding messages in the same atomic batch.
 #[derive(Debug, Default)]
-pub(super) struct StagedTotals {
+pub(crate) struct StagedTotals {
     pub(super) messages: u64,
     pub(super) bytes: u64,
+    subjects: BTreeMap<Vec<u8>, StagedSubject>,
+    ids: BTreeSet<Vec<u8>>,
+}
+
+/// What the preceding messages of a batch leave on one subject.
+#[derive(Debug, Default)]
+pub(super) struct StagedSubject {
+    count: u64,
+    pub(super) is_schedule: bool,
+    pub(super) counter: Option<Counter>,
+}
+
+impl StagedTotals {
+    pub(super) fn none() -> &'static Self {
+        static NONE: StagedTotals =
+            StagedTotals { messages: 0, bytes: 0, subjects: BTreeMap::new(), ids: BTreeSet::new() };
+        &NONE
+    }
+
+    /// Adds an admitted message in its stored form.
+    pub(super) fn add(&mut self, message: &InboundMessage<'_>, headers: &PublishHeaders<'_>, size: u64) {
+        self.messages += 1;
+        self.bytes += size;
+        self.ids.extend(headers.msg_id.map(<[u8]>::to_vec));
+        let subject = self.subjects.entry(message.subject.to_vec()).or_default();
+        subject.count += 1;
+        subject.is_schedule = headers.schedules && ScheduleHeaders::parse(message.headers).pattern.is_some();
+        subject.counter = headers.increment.and_then(|_| Counter::parse(message.headers, message.payload));
+    }
+
+    pub(super) fn subject(&self, subject: &[u8]) -> Option<&StagedSubject> {
+        self.subjects.get(subject)
+    }
+
+    pub(super) fn has_id(&self, id: &[u8]) -> bool {
+        self.ids.contains(id)
+    }
+
+    /// Rejects a rollup that would remove a message of its own batch.
+    pub(super) fn check_rollup(&self, rollup: Option<Rollup>, subject: &[u8]) -> Result<(), ApiError> {
+        let kind = match rollup {
+            Some(Rollup::Subject) if self.subjects.contains_key(subject) => "sub",
+            Some(Rollup::All) if self.messages > 0 => "all",
+            _ => return Ok(()),
+        };
+        Err(ApiError::new(ErrorCode::RollupFailed, format!("batch rollup {kind} invalid")))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,41 +70,25 @@ pub(super) enum Rollup {
     All,
 }
 
-/// Validates the headers that are checked before deduplication, and returns the TTL.
-pub(super) fn validate_headers(
-    store: &Store<impl BlockStorage>,
-    config: &StreamConfig,
-    inbound: &InboundMessage<'_>,
-    publish_headers: &PublishHeaders<'_>,
-) -> Result<Ttl, ApiError> {
-    if publish_headers.expected_stream.is_some_and(|name| name != config.name.as_bytes()) {
-        return Err(ErrorCode::WrongExpectedStream.into());
-    }
-    let ttl = match publish_headers.ttl {
-        Some(_) if !config.allow_msg_ttl => return Err(ErrorCode::TtlDisabled.into()),
-        Some(value) => parse_ttl(value).ok_or_else(|| ApiError::from(ErrorCode::TtlInvalid))?,
-        None => Ttl::StreamDefault,
-    };
-    let wrong = |last: u64| Err(ApiError::new(ErrorCode::WrongLastSequence, format!("wrong last sequence: {last}")));
-    if let Some(expected) = publish_headers.expected_last_subject_seq {
-        let last = store.last_matching(publish_headers.expected_subject.unwrap_or(inbound.subject)).unwrap_or(0);
-        if last != expected {
-            return wrong(last);
-        }
-    } else if publish_headers.expected_subject.is_some() {
-        return Err(ErrorCode::ExpectedSubjectSequenceMissing.into());
-    }
-    let last_seq = store.totals().last_seq;
-    if publish_headers.expected_last_seq.is_some_and(|expected| expected != last_seq) {
-        return wrong(last_seq);
-    }
-    if publish_headers.schedules {
-        return Err(ErrorCode::SchedulesDisabled.into());
-    }
-    if publish_headers.sourced {
-        return Err(ErrorCode::SourceHeaderDenied.into());
-    }
-    Ok(ttl)
+#[inline]
+pub(super) fn require(condition: bool, error: ErrorCode) -> Result<(), ApiError> {
+    condition.then_some(()).ok_or_else(|| error.into())
+}
+
+#[inline]
+pub(super) fn check_message_size(message: &InboundMessage<'_>, config: &StreamConfig) -> Result<(), ApiError> {
+    let size = (message.headers.len() + message.payload.len()) as i64;
+    require(config.max_msg_size < 0 || size <= config.max_msg_size, ErrorCode::MessageTooLarge)
+}
+
+/// The checks that reject a message of a batch without affecting the batch.
+pub(super) fn check_before_batch(message: &InboundMessage<'_>, config: &StreamConfig) -> Result<(), ApiError> {
+    require(!config.sealed, ErrorCode::StreamSealed)?;
+    check_message_size(message, config)
+}
+
+pub(super) fn supports_api_level(level: &[u8]) -> bool {
+    std::str::from_utf8(level).ok().and_then(|level| level.parse::<i64>().ok()).is_some_and(|level| level <= API_LEVEL)
 }
 
 pub(super) fn parse_rollup(
@@ -69,13 +104,13 @@ pub(super) fn parse_rollup(
     } else if value.eq_ignore_ascii_case(b"all") {
         Ok(Some(Rollup::All))
     } else {
-        let value = String::from_utf8_lossy(value);
-        Err(ApiError::new(ErrorCode::RollupFailed, format!("rollup value invalid: \"{value}\"")))
+        let value = String::from_utf8_lossy(value).to_lowercase();
+        Err(ApiError::new(ErrorCode::RollupFailed, format!("rollup value invalid: {value:?}")))
     }
 }
 
 /// Rejects a publish to a full `discard: new` stream, unless it replaces an older message on its subject.
-pub(super) fn check_discard_new(
+pub(crate) fn check_discard_new(
     store: &mut Store<impl BlockStorage>,
     config: &StreamConfig,
     subject: &[u8],
@@ -83,7 +118,6 @@ pub(super) fn check_discard_new(
     rolls_up: bool,
     staged: &StagedTotals,
 ) -> Result<(), ApiError> {
-    let full = |limit: &str| Err(ApiError::new(ErrorCode::StoreFailed, format!("maximum {limit} exceeded")));
     let totals = store.totals();
     let per_subject = config.max_msgs_per_subject;
     let oldest = store.subject_by_name(subject).filter(|s| per_subject > 0 && s.count as i64 >= per_subject);
@@ -102,4 +136,31 @@ pub(super) fn check_discard_new(
         }
     }
     Ok(())
+}
+
+/// Rejects a publish that would take a `discard: new` stream over a limit, whatever it replaces.
+pub(super) fn check_totals(
+    store: &Store<impl BlockStorage>,
+    config: &StreamConfig,
+    subject: &[u8],
+    size: u64,
+    rolls_up: bool,
+    staged: &StagedTotals,
+) -> Result<(), ApiError> {
+    let exceeds = |total: u64, limit: i64| limit > 0 && total > limit as u64;
+    let on_subject =
+        || store.subject_by_name(subject).map_or(0, |s| s.count) + staged.subject(subject).map_or(0, |s| s.count);
+    if exceeds(store.totals().messages + staged.messages + 1, config.max_msgs) {
+        full("messages")
+    } else if exceeds(store.totals().bytes + staged.bytes + size, config.max_bytes) {
+        full("bytes")
+    } else if config.discard_new_per_subject && !rolls_up && exceeds(on_subject() + 1, config.max_msgs_per_subject) {
+        full("messages per subject")
+    } else {
+        Ok(())
+    }
+}
+
+fn full(limit: &str) -> Result<(), ApiError> {
+    Err(ApiError::new(ErrorCode::StoreFailed, format!("maximum {limit} exceeded")))
 }

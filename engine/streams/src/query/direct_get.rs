@@ -2,16 +2,41 @@
 
 use super::message_get::find_message;
 use super::{with_read_check, GetRequest};
-use crate::api::StreamContext;
-use crate::encoding::headers::{push_line, push_number, push_with};
-use crate::encoding::times::{parse_time, push_time};
+use crate::api::{StreamContext, API_LEVEL};
+use crate::encoding::headers::{push_line, push_number, push_with, PublishHeaders};
+use crate::encoding::times::push_time;
 use crate::entry::InboundMessage;
 use crate::store::{BlockStorage, Filter, Message, Store};
 
 /// Maximum subjects in a `multi_last` result.
 const SUBJECTS_MAX: usize = 1024;
 /// Default `max_bytes` of a batch response.
-const BYTES_MAX: u64 = 64 << 20;
+const BYTES_MAX: i64 = 64 << 20;
+
+const BAD_REQUEST: &str = "408 Bad Request";
+const NOT_FOUND: &str = "404 Message Not Found";
+
+/// Whether an answer reflects every acknowledged write. Other answers have a `Natsfleet-Stale` header.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Freshness {
+    /// The answer is linearizable.
+    Current,
+    /// The replica has no leader.
+    NoLeader,
+    /// A mirror answers under the name of its origin.
+    Mirror,
+}
+
+impl Freshness {
+    fn push_header(self, out: &mut Vec<u8>) {
+        let reason: &[u8] = match self {
+            Self::Current => return,
+            Self::NoLeader => b"no-leader",
+            Self::Mirror => b"mirror",
+        };
+        push_line(out, "Natsfleet-Stale", reason);
+    }
+}
 
 /// Progress through a batch response.
 struct BatchPosition {
@@ -19,20 +44,33 @@ struct BatchPosition {
     last_seq: u64,
 }
 
-/// Responds to a direct get request with messages or a status.
+impl BatchPosition {
+    fn push_headers(&self, out: &mut Vec<u8>) {
+        push_number(out, "Nats-Num-Pending", self.pending);
+        push_number(out, "Nats-Last-Sequence", self.last_seq);
+    }
+}
+
+/// Responds to a direct get request with messages or a status. Takes the replica's freshness and returns the answer's.
 pub(crate) fn direct_get(
     inbound: &InboundMessage<'_>,
+    freshness: Freshness,
     store: &mut Store<impl BlockStorage>,
     ctx: &mut StreamContext<'_>,
-) {
-    let reply = inbound.reply;
+) -> Freshness {
+    let (reply, (stream, subject)) = (inbound.reply, split_subject(inbound.subject));
+    let freshness = if stream == ctx.config.name.as_bytes() { freshness } else { Freshness::Mirror };
     if reply.is_empty() {
-        return;
+        return freshness;
     }
-    let result = with_read_check(store, |store| Responder { store, ctx, reply }.serve(inbound));
-    if let Err(status) = result.unwrap_or(Err("500 Storage Unavailable")) {
-        send_status(ctx, reply, status, None);
+    let result = parse_request(inbound, subject).and_then(|request| {
+        with_read_check(store, |store| Responder { store, ctx, reply, freshness }.serve(&request, subject))
+            .unwrap_or(Err("500 Storage Unavailable"))
+    });
+    if let Err(status) = result {
+        Responder { store, ctx, reply, freshness }.send_status(status, |_| {});
     }
+    freshness
 }
 
 /// Serves one request.
@@ -40,52 +78,33 @@ struct Responder<'a, 'c, B: BlockStorage> {
     store: &'a mut Store<B>,
     ctx: &'a mut StreamContext<'c>,
     reply: &'a [u8],
+    freshness: Freshness,
 }
 
 impl<B: BlockStorage> Responder<'_, '_, B> {
-    fn serve(&mut self, inbound: &InboundMessage<'_>) -> Result<(), &'static str> {
-        let subject = requested_subject(inbound.subject);
-        let body = inbound.payload.trim_ascii();
-        if body.is_empty() && subject.is_empty() {
-            return Err("408 Empty Request");
-        }
-        let request = match body {
-            b"" => GetRequest::default(),
-            body => serde_json::from_slice(body).map_err(|_| "408 Malformed Request")?,
-        };
-        let selectors = validate_selectors(&request)?;
-        if !subject.is_empty() {
-            if selectors > 0 || request.batch > 0 || !request.multi_last.is_empty() {
-                return Err("408 Bad Request");
-            }
-            let seq = self.store.last_matching(subject);
-            return self.send_found(seq, &request);
-        }
+    fn serve(&mut self, request: &GetRequest, subject: &[u8]) -> Result<(), &'static str> {
         if !request.multi_last.is_empty() {
-            return self.send_multi_last(&request);
+            return self.send_multi_last(request);
         }
-        if selectors == 0 {
-            return Err(if request.batch > 0 { "408 Bad Request" } else { "408 Empty Request" });
+        if request.batch != 0 {
+            return self.send_batch(request);
         }
-        if request.batch > 0 {
-            return self.send_batch(&request);
-        }
-        let seq = find_message(self.store, &request);
-        self.send_found(seq, &request)
+        let seq = match subject {
+            [] => find_message(self.store, request),
+            subject => self.store.last_matching(subject),
+        };
+        seq.and_then(|seq| self.send_message(seq, request.no_hdr, None)).map(|_| ()).ok_or(NOT_FOUND)
     }
 
-    fn send_found(&mut self, seq: Option<u64>, request: &GetRequest) -> Result<(), &'static str> {
-        let size = seq.and_then(|seq| self.send_message(seq, request.no_hdr, None));
-        size.map(|_| ()).ok_or("404 Message Not Found")
+    /// Returns the first sequence at or after a time, which may not be assigned yet.
+    fn seq_from(&mut self, time_ns: i64) -> u64 {
+        self.store.seq_at(time_ns).unwrap_or(self.store.totals().last_seq.saturating_add(1))
     }
 
     /// Sends the last message of each matching subject, in sequence order.
     fn send_multi_last(&mut self, request: &GetRequest) -> Result<(), &'static str> {
-        let up_to = match (&request.up_to_time, request.up_to_seq) {
-            (Some(time), _) => {
-                let time_ns = parse_time(time).ok_or("408 Malformed Request")?;
-                self.store.seq_at(time_ns).map_or(self.store.totals().last_seq, |seq| seq - 1)
-            }
+        let up_to = match (request.up_to_time_ns, request.up_to_seq) {
+            (Some(time_ns), _) => self.seq_from(time_ns) - 1,
             (None, 0) => self.store.totals().last_seq,
             (None, seq) => seq,
         };
@@ -94,47 +113,52 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         if found.len() > SUBJECTS_MAX {
             return Err("413 Too Many Results");
         }
-        found.retain(|&seq| seq >= request.seq);
         if found.is_empty() {
             return Err("404 No Results");
         }
-        let position = self.send_all(&found, found.len() as u64, request);
-        send_status(self.ctx, self.reply, "204 EOB", Some((position, Some(up_to))));
+        found.retain(|&seq| seq >= request.seq);
+        let total = found.len() as u64;
+        let mut found = found.into_iter();
+        // Only the headers tell the subjects apart, so `no_hdr` does not apply.
+        let position = self.send_all(total, request, false, |_, _| found.next());
+        self.send_status("204 EOB", |out| {
+            position.push_headers(out);
+            push_number(out, "Nats-UpTo-Sequence", up_to);
+        });
         Ok(())
     }
 
-    /// Sends a batch of matching messages, then an end-of-batch status.
+    /// Sends a batch of matching messages, then an end-of-batch status. A negative `batch` only counts them.
     fn send_batch(&mut self, request: &GetRequest) -> Result<(), &'static str> {
         let subjects = Some(request.next_by_subj.as_bytes()).filter(|subject| !subject.is_empty());
         let mut filter = Filter::new(subjects);
-        let start = match &request.start_time {
-            Some(time) => self.store.seq_at(parse_time(time).ok_or("408 Malformed Request")?),
-            None => Some(request.seq),
+        let start = request.start_time_ns.map_or(request.seq, |time_ns| self.seq_from(time_ns));
+        let position = match self.store.count(&mut filter, start) {
+            pending if request.batch < 0 => BatchPosition { pending, last_seq: 0 },
+            0 => return Err(NOT_FOUND),
+            total => self.send_all(total, request, request.no_hdr, |store, last_seq| {
+                store.next(&mut filter, start.max(last_seq.checked_add(1)?))
+            }),
         };
-        let start = start.ok_or("404 Message Not Found")?;
-        let total = self.store.count(&mut filter, start);
-        let mut found = Vec::new();
-        let mut next = self.store.next(&mut filter, start);
-        while let Some(seq) = next.filter(|_| (found.len() as u64) < request.batch) {
-            found.push(seq);
-            next = self.store.next(&mut filter, seq + 1);
-        }
-        if found.is_empty() {
-            return Err("404 Message Not Found");
-        }
-        let position = self.send_all(&found, total, request);
-        send_status(self.ctx, self.reply, "204 EOB", Some((position, None)));
+        self.send_status("204 EOB", |out| position.push_headers(out));
         Ok(())
     }
 
     /// Sends messages up to the request's `batch` and `max_bytes`, and returns where it stopped.
-    fn send_all(&mut self, found: &[u64], total: u64, request: &GetRequest) -> BatchPosition {
+    fn send_all(
+        &mut self,
+        total: u64,
+        request: &GetRequest,
+        omit_headers: bool,
+        mut next_after: impl FnMut(&mut Store<B>, u64) -> Option<u64>,
+    ) -> BatchPosition {
         let mut position = BatchPosition { pending: total, last_seq: 0 };
-        let mut bytes_left = if request.max_bytes > 0 { request.max_bytes } else { BYTES_MAX };
-        let limit = if request.batch > 0 { request.batch as usize } else { found.len() };
-        for &seq in found.iter().take(limit) {
+        let mut bytes_left = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes };
+        let limit = if request.batch > 0 { request.batch } else { i64::MAX };
+        for _ in 0..limit {
+            let Some(seq) = next_after(self.store, position.last_seq) else { break };
             position.pending = position.pending.saturating_sub(1);
-            let size = self.send_message(seq, request.no_hdr, Some(&position)).unwrap_or(0);
+            let size = self.send_message(seq, omit_headers, Some(&position)).unwrap_or(0);
             position.last_seq = seq;
             if size >= bytes_left {
                 break;
@@ -144,7 +168,8 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         position
     }
 
-    fn send_message(&mut self, seq: u64, omit_headers: bool, position: Option<&BatchPosition>) -> Option<u64> {
+    /// Sends a message and returns the size that counts towards `max_bytes`.
+    fn send_message(&mut self, seq: u64, omit_headers: bool, position: Option<&BatchPosition>) -> Option<i64> {
         let address = self.ctx.address();
         let message = self.store.message(seq)?;
         let mut builder = self.ctx.out.begin_message(address);
@@ -154,33 +179,30 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
                 push_with(out, message.headers, |out| {
                     push_origin(out, &self.ctx.config.name, &message);
                     if let Some(position) = position {
-                        push_number(out, "Nats-Num-Pending", position.pending);
-                        push_number(out, "Nats-Last-Sequence", position.last_seq);
+                        position.push_headers(out);
                     }
+                    self.freshness.push_header(out);
                 });
             });
+        } else if self.freshness != Freshness::Current {
+            builder.headers(|out| push_with(out, b"", |out| self.freshness.push_header(out)));
         }
         builder.payload(|out| out.extend_from_slice(message.payload));
-        Some((message.headers.len() + message.payload.len()) as u64)
+        Some((message.subject.len() + message.headers.len() + message.payload.len()) as i64)
     }
-}
 
-fn send_status(ctx: &mut StreamContext<'_>, to: &[u8], status: &str, position: Option<(BatchPosition, Option<u64>)>) {
-    let mut builder = ctx.out.begin_message(ctx.address());
-    builder.subject(|out| out.extend_from_slice(to));
-    builder.headers(|out| {
-        out.extend_from_slice(b"NATS/1.0 ");
-        out.extend_from_slice(status.as_bytes());
-        out.extend_from_slice(b"\r\n");
-        if let Some((position, up_to)) = position {
-            push_number(out, "Nats-Num-Pending", position.pending);
-            push_number(out, "Nats-Last-Sequence", position.last_seq);
-            if let Some(up_to) = up_to {
-                push_number(out, "Nats-UpTo-Sequence", up_to);
-            }
-        }
-        out.extend_from_slice(b"\r\n");
-    });
+    fn send_status(&mut self, status: &str, push_headers: impl FnOnce(&mut Vec<u8>)) {
+        let mut builder = self.ctx.out.begin_message(self.ctx.address());
+        builder.subject(|out| out.extend_from_slice(self.reply));
+        builder.headers(|out| {
+            out.extend_from_slice(b"NATS/1.0 ");
+            out.extend_from_slice(status.as_bytes());
+            out.extend_from_slice(b"\r\n");
+            push_headers(out);
+            self.freshness.push_header(out);
+            out.extend_from_slice(b"\r\n");
+        });
+    }
 }
 
 /// Writes the headers with a message's stream, subject, sequence and timestamp.
@@ -193,28 +215,42 @@ pub(crate) fn push_origin(out: &mut Vec<u8>, stream: &str, message: &Message<'_>
     out.extend_from_slice(b"\r\n");
 }
 
-/// Extracts `<subject>` from `$JS.API.DIRECT.GET.<stream>.<subject>`.
-fn requested_subject(subject: &[u8]) -> &[u8] {
-    let marker = b"DIRECT.GET.";
+/// Extracts `<stream>` and `<subject>` from `$JS.API.DIRECT.GET.<stream>.<subject>`.
+fn split_subject(subject: &[u8]) -> (&[u8], &[u8]) {
+    let marker = b".API.DIRECT.GET.";
     let start =
         subject.windows(marker.len()).position(|window| window == marker).map_or(subject.len(), |at| at + marker.len());
-    let rest = subject.get(start..).unwrap_or(&[]);
-    let dot = memchr::memchr(b'.', rest).map_or(rest.len(), |dot| dot + 1);
-    rest.get(dot..).unwrap_or(&[])
+    let mut parts = subject.get(start..).unwrap_or(&[]).splitn(2, |&byte| byte == b'.');
+    (parts.next().unwrap_or(&[]), parts.next().unwrap_or(&[]))
 }
 
-/// Rejects mutually exclusive fields and returns the number of selectors.
-fn validate_selectors(request: &GetRequest) -> Result<usize, &'static str> {
-    let (by_seq, by_time) = (request.seq > 0, request.start_time.is_some());
-    let (by_last, by_next) = (!request.last_by_subj.is_empty(), !request.next_by_subj.is_empty());
-    let multi = !request.multi_last.is_empty();
-    let conflicts = (by_seq && (by_last || by_time))
-        || (by_time && by_last)
-        || (by_last && (by_next || request.batch > 0 || multi))
-        || (by_next && multi)
-        || (request.up_to_seq > 0 && request.up_to_time.is_some());
-    if conflicts {
-        return Err("408 Bad Request");
+/// Decodes and validates a request. `subject` is the part of the request subject after the stream name.
+fn parse_request(inbound: &InboundMessage<'_>, subject: &[u8]) -> Result<GetRequest, &'static str> {
+    if let Some(level) = PublishHeaders::parse(inbound.headers).api_level.filter(|level| !level.is_empty()) {
+        let level: Option<i64> = std::str::from_utf8(level).ok().and_then(|level| level.parse().ok());
+        if level.is_none_or(|level| level > API_LEVEL) {
+            return Err("412 Required Api Level");
+        }
     }
-    Ok([by_seq, by_time, by_last, by_next].into_iter().filter(|&by| by).count())
+    let request: GetRequest = match inbound.payload {
+        [] => GetRequest::default(),
+        body => serde_json::from_slice(body).map_err(|_| "408 Malformed Request")?,
+    };
+    let is_multi = !request.multi_last.is_empty();
+    let selects = is_multi || request.has_selector();
+    let upper_bounds = usize::from(request.up_to_seq > 0) + usize::from(request.up_to_time_ns.is_some());
+    let is_invalid = match subject {
+        [] if !selects => return Err("408 Empty Request"),
+        [] => {
+            request.has_conflicting_selectors()
+                || upper_bounds > 1
+                || (!request.last_by_subj.is_empty() && (request.batch > 0 || is_multi))
+                || (!request.next_by_subj.is_empty() && is_multi)
+        }
+        _ => selects || request.batch != 0 || upper_bounds > 0,
+    };
+    if is_invalid {
+        return Err(BAD_REQUEST);
+    }
+    Ok(request)
 }

@@ -1,57 +1,33 @@
 //! Message get: selects one message and returns it as JSON.
 
-use serde::Deserialize;
 use serde_json::{json, Map, Value};
 
+use super::GetRequest;
 use crate::api::ApiError;
-use crate::encoding::times::{format_time, parse_time};
+use crate::encoding::times::format_time;
 use crate::error_codes::ErrorCode;
 use crate::store::{BlockStorage, Filter, Store};
-
-/// A message get or direct get request.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct GetRequest {
-    pub(super) seq: u64,
-    pub(super) last_by_subj: String,
-    pub(super) next_by_subj: String,
-    pub(super) start_time: Option<String>,
-    pub(super) no_hdr: bool,
-    pub(super) batch: u64,
-    pub(super) max_bytes: u64,
-    pub(super) multi_last: Vec<String>,
-    pub(super) up_to_seq: u64,
-    pub(super) up_to_time: Option<String>,
-}
 
 /// Returns the sequence that a request selects.
 pub(super) fn find_message(store: &mut Store<impl BlockStorage>, request: &GetRequest) -> Option<u64> {
     if !request.last_by_subj.is_empty() {
         return store.last_matching(request.last_by_subj.as_bytes());
     }
-    let from = match &request.start_time {
-        Some(time) => store.seq_at(parse_time(time)?)?,
+    let from = match request.start_time_ns {
+        Some(time_ns) => store.seq_at(time_ns)?,
         None => request.seq,
     };
     if !request.next_by_subj.is_empty() {
         return store.next(&mut Filter::new([request.next_by_subj.as_bytes()]), from);
     }
-    match request.start_time {
+    match request.start_time_ns {
         Some(_) => Some(from),
         None => store.subject_of(from).map(|_| from),
     }
 }
 
 pub(crate) fn get_message(store: &mut Store<impl BlockStorage>, request: &GetRequest) -> Result<Value, ApiError> {
-    let by_seq = request.seq > 0;
-    let (by_last, by_next) = (!request.last_by_subj.is_empty(), !request.next_by_subj.is_empty());
-    let by_time = request.start_time.is_some();
-    let is_invalid = !(by_seq || by_last || by_next || by_time)
-        || (by_last && (by_seq || by_next || by_time))
-        || (by_seq && by_time)
-        || request.batch > 0
-        || request.max_bytes > 0;
-    if is_invalid {
+    if !request.has_selector() || request.has_conflicting_selectors() || request.batch > 0 || request.max_bytes > 0 {
         return Err(ErrorCode::BadRequest.into());
     }
     let message = find_message(store, request).and_then(|seq| store.message(seq));

@@ -1,11 +1,14 @@
 //! Reads of stored messages: direct get, message get and stream info.
 
 mod direct_get;
+mod get_request;
 mod message_get;
 mod stream_info;
 
+pub use direct_get::Freshness;
 pub(crate) use direct_get::{direct_get, push_origin};
-pub(crate) use message_get::{get_message, GetRequest};
+pub(crate) use get_request::GetRequest;
+pub(crate) use message_get::get_message;
 pub(crate) use stream_info::{stream_info, InfoRequest};
 
 use crate::api::ApiError;

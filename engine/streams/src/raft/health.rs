@@ -39,7 +39,7 @@ impl Replica {
         }
     }
 
-    fn health(&self, now_ns: u64) -> Result<(), Unhealthy> {
+    pub(super) fn health(&self, now_ns: u64) -> Result<(), Unhealthy> {
         if self.is_serving() {
             return Ok(());
         }

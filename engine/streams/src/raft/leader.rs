@@ -45,12 +45,18 @@ impl Replica {
     pub fn read_index(&mut self, read_id: u64, ctx: &mut Context<'_>) -> Result<(), RaftError> {
         let index = self.commit;
         let leader_state = self.require_leader()?;
+        leader_state.reads.push(ReadIndexRequest { read_id, index, round: leader_state.round + 1 });
+        self.start_heartbeat_round(ctx);
+        Ok(())
+    }
+
+    /// Sends heartbeats with the next round number, which the followers echo.
+    pub(super) fn start_heartbeat_round(&mut self, ctx: &mut Context<'_>) {
+        let Some(leader_state) = self.leader_state_mut() else { return };
         leader_state.round += 1;
         leader_state.send_heartbeat = true;
         leader_state.last_active_ns = ctx.now_ns;
-        leader_state.reads.push(ReadIndexRequest { read_id, index, round: leader_state.round });
         self.wake(ctx);
-        Ok(())
     }
 
     /// Transfers leadership as soon as the transferee has caught up.

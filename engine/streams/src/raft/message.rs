@@ -93,7 +93,8 @@ pub enum Message {
     ForwardedJoin {
         peer: PeerId,
     },
-    /// The sender has no leader and requests the receiver's `SurveyResponse`.
+    /// The sender has no leader and requests the receiver's `SurveyResponse`. If addressed to a peer instead of a node,
+    /// it is a read probe (see `reads`).
     Survey {
         round: u64,
     },

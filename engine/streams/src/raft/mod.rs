@@ -23,6 +23,7 @@
 //!   It can neither vote twice nor be counted for entries it has lost.
 //! - An idle group quiesces: it runs no timers and sends no messages. Only node heartbeats continue.
 
+mod catch_up;
 mod election;
 mod eviction;
 mod health;
@@ -34,6 +35,7 @@ mod multi;
 mod persistence;
 mod progress;
 mod quorum_recovery;
+mod reads;
 mod ready;
 mod replica;
 mod replication;
@@ -46,6 +48,7 @@ mod types;
 pub use health::Unhealthy;
 pub use multi::MultiRaft;
 pub use quorum_recovery::epoch;
+pub use reads::ReadTicket;
 pub use types::{
     CommittedEntry, FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, Ready,
     RecoveredGroup, Role, SnapshotChunk, SnapshotEvent,

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use natsfleet_core::collections::hash::Rng;
 
+use super::catch_up::CatchUpBudget;
 use super::eviction::Eviction;
 use super::health::MAX_APPLY_LAG_NS;
 use super::log::{EntryType, RaftLog};
 use super::membership::ConfState;
-use super::message::Envelope;
+use super::message::{Envelope, Message};
 use super::persistence::{RecoveredReplica, WalReplay};
 use super::replica::{Context, Replica};
 use super::transport::{LivenessChange, Nodes};
@@ -42,6 +43,7 @@ pub struct MultiRaft<F> {
     ticked_ns: u64,
     pub(super) pending_writes: super::ready::PendingWrites,
     pub(super) eviction: Eviction,
+    pub(super) catch_up: CatchUpBudget,
     pub(super) removed: Vec<(GroupId, u32)>,
     pub(super) outbox: Vec<Envelope>,
     pub(super) snapshots: Vec<SnapshotEvent>,
@@ -82,6 +84,7 @@ impl<F: WalFiles> MultiRaft<F> {
             ticked_ns: now_ns,
             pending_writes: super::ready::PendingWrites::default(),
             eviction: Eviction::default(),
+            catch_up: CatchUpBudget::default(),
             removed: Vec::new(),
             outbox: Vec::new(),
             snapshots: Vec::new(),
@@ -220,6 +223,7 @@ impl<F: WalFiles> MultiRaft<F> {
             replica.log.drain_released().for_each(|segment| self.wal.release(segment));
             self.removed.push((group, replica.serial.wrapping_add(1)));
             self.with_timers.remove(&group);
+            self.catch_up.set_lagging(group, 0);
             self.membership_changed = true;
         }
     }
@@ -363,7 +367,12 @@ impl<F: WalFiles> MultiRaft<F> {
             self.handle_node_return(node, change == LivenessChange::Restarted, now_ns);
         }
         while let Some(envelope) = Envelope::decode(&mut reader, node, self.settings.node) {
-            self.with_replica(envelope.group, now_ns, |replica, ctx| replica.step(envelope, ctx));
+            match envelope.message {
+                Message::Survey { round } if envelope.to.storage_epoch != 0 && self.settings.knows_probes => {
+                    self.handle_probe(&envelope, round, now_ns)
+                }
+                _ => _ = self.with_replica(envelope.group, now_ns, |replica, ctx| replica.step(envelope, ctx)),
+            }
         }
     }
 

@@ -70,12 +70,16 @@ impl Progress {
         }
     }
 
-    /// Returns whether flow control allows more entries.
-    pub fn can_send(&self) -> bool {
+    /// Returns whether the follower needs a snapshot, or committed entries that have not been sent yet.
+    pub fn is_catching_up(&self, commit: u64) -> bool {
+        self.next <= commit || matches!(self.state, ProgressState::Snapshot(_))
+    }
+
+    /// Returns how many more bytes of entries flow control allows, with at most `limit` in flight.
+    pub fn window(&self, limit: usize) -> usize {
         match &self.state {
-            ProgressState::Probe { sent } => !sent,
-            ProgressState::Replicate => self.inflight_bytes < MAX_INFLIGHT_BYTES,
-            ProgressState::Snapshot(_) => false,
+            ProgressState::Probe { sent: true } | ProgressState::Snapshot(_) => 0,
+            _ => limit.min(MAX_INFLIGHT_BYTES).saturating_sub(self.inflight_bytes),
         }
     }
 

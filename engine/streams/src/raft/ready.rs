@@ -183,6 +183,9 @@ impl<F: WalFiles> MultiRaft<F> {
     fn advance_group(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
         let Some(()) = self.with_replica(group, now_ns, |replica, ctx| replica.advance(ctx)) else { return };
         self.deliver_committed(group, now_ns, out);
+        if self.with_replica(group, now_ns, |replica, ctx| replica.update_readable(ctx)) == Some(true) {
+            out.readable_changed.push(group);
+        }
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         out.reads
             .extend(replica.take_confirmed_reads().into_iter().map(|(read_id, index)| (group, read_id, Some(index))));

@@ -11,6 +11,7 @@ use super::membership::ConfState;
 use super::message::{Append, Envelope, Message};
 use super::progress::{LeaderState, ProgressState};
 use super::quorum_recovery::Recovery;
+use super::reads::Reads;
 use super::transport::Nodes;
 use super::types::{GroupId, Membership, Notice, PeerId, RaftConfig, Role, SnapshotEvent};
 use crate::encoding::binary::Reader;
@@ -95,6 +96,7 @@ pub struct Replica {
     pub last_contact_ns: u64,
     pub incoming_snapshot: Option<IncomingSnapshot>,
     pub recovery: Recovery,
+    pub reads: Reads,
     pub target: Option<CatchUpTarget>,
     /// Role last reported to the caller.
     pub role: Option<Role>,
@@ -133,6 +135,7 @@ impl Replica {
             last_contact_ns: 0,
             incoming_snapshot: None,
             recovery: Recovery::default(),
+            reads: Reads::default(),
             target: None,
             role: None,
             reported_config_index: compacted,
@@ -211,7 +214,10 @@ impl Replica {
         match message {
             _ if self.recovery.diverged => return,
             Message::Survey { round } => return self.handle_survey(from, term, round, ctx),
-            Message::SurveyResponse(response) => return self.handle_survey_response(from, term, response),
+            Message::SurveyResponse(response) => {
+                self.handle_probe_response(from, term, &response);
+                return self.handle_survey_response(from, term, response);
+            }
             Message::Join => return self.handle_join(from, ctx),
             Message::Invite if self.started => return self.send(from, Message::Join, ctx),
             Message::ForwardedJoin { peer } => return self.handle_join(peer, ctx),
@@ -391,7 +397,7 @@ impl Replica {
 
     /// A follower with a full disk accepts entries only if the quorum needs it, or for the meta group, which carries
     /// deletions.
-    fn should_conserve_space(&self, ctx: &Context<'_>) -> bool {
+    pub(super) fn should_conserve_space(&self, ctx: &Context<'_>) -> bool {
         let is_needed = || self.members().is_voter(self.me) && !self.has_quorum_with_space(ctx.nodes, ctx.now_ns);
         ctx.nodes.is_full(self.me.node) && self.group != 0 && !is_needed()
     }

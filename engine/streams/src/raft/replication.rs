@@ -27,6 +27,8 @@ struct Sender {
     min_matched: u64,
     now_ns: u64,
     heartbeat_ns: u64,
+    /// Limit on the bytes in flight to a follower that is catching up.
+    catch_up_share: usize,
 }
 
 impl Sender {
@@ -42,7 +44,15 @@ impl<F: WalFiles> MultiRaft<F> {
         for &group in &self.dirty {
             let Some(replica) = self.replicas.get_mut(&group) else { continue };
             let Replica { me, term, commit, min_matched, log, state, .. } = &mut **replica;
-            let RaftState::Leader(leader_state) = state else { continue };
+            let RaftState::Leader(leader_state) = state else {
+                self.catch_up.set_lagging(group, 0);
+                continue;
+            };
+            let lagging = leader_state
+                .followers
+                .iter()
+                .filter(|progress| progress.is_catching_up(*commit) && self.nodes.is_alive(progress.peer.node, now_ns));
+            self.catch_up.set_lagging(group, lagging.count());
             let heartbeat_ns = self.settings.heartbeat_ns;
             let sender = Sender {
                 group,
@@ -52,6 +62,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 min_matched: *min_matched,
                 now_ns,
                 heartbeat_ns,
+                catch_up_share: self.catch_up.share(),
             };
             let LeaderState { followers, round, send_heartbeat, .. } = &mut **leader_state;
             let send_heartbeat = std::mem::take(send_heartbeat);
@@ -98,7 +109,8 @@ fn send<F: WalFiles>(
     let is_alive = nodes.is_alive(progress.peer.node, sender.now_ns);
     // If the next entry is compacted, heartbeats refer to the compacted index instead.
     let is_behind = progress.next <= log.compacted();
-    while send_heartbeat || !is_behind && is_alive && progress.can_send() && progress.next <= log.last_index() {
+    let limit = if progress.is_catching_up(sender.commit) { sender.catch_up_share } else { usize::MAX };
+    while send_heartbeat || !is_behind && is_alive && progress.window(limit) > 0 && progress.next <= log.last_index() {
         let prev = if is_behind { log.compacted() } else { progress.next - 1 };
         let mut append = Append {
             prev,
@@ -110,8 +122,9 @@ fn send<F: WalFiles>(
             entries: Vec::new(),
         };
         let mut bytes = 0;
-        if is_alive && !is_behind && progress.can_send() {
-            while let Some(slot) = log.slot(prev + 1 + append.entries.len() as u64).filter(|_| bytes < MESSAGE_BYTES) {
+        if is_alive && !is_behind {
+            let bytes_max = progress.window(limit).min(MESSAGE_BYTES);
+            while let Some(slot) = log.slot(prev + 1 + append.entries.len() as u64).filter(|_| bytes < bytes_max) {
                 let data = match &slot.data {
                     Some(data) => data.clone(),
                     None => Arc::new(wal.read(slot.position, slot.bytes).ok_or(Notice::Corrupt {

@@ -104,9 +104,9 @@ impl Replica {
             }
             Some(incoming) if incoming.number + 1 == number && !incoming.busy => {}
             _ if number == 0 => {}
-            Some(_) => return,
-            // This process missed the start of the transfer.
-            None => return self.send(leader, Message::SnapshotAck { index, number: RESTART }, ctx),
+            Some(incoming) if number <= incoming.number + 1 => return,
+            // This process missed the start of the transfer, or a late duplicate of chunk 0 has rewound it.
+            _ => return self.send(leader, Message::SnapshotAck { index, number: RESTART }, ctx),
         }
         self.incoming_snapshot =
             Some(IncomingSnapshot { leader, index, term: index_term, members, number, last, busy: true });

@@ -51,6 +51,8 @@ pub struct RaftConfig {
     pub election_timeout_ns: u64,
     /// Whether a replica with a corrupt log drops its entries at startup. False only for inspecting a stopped node.
     pub fence_on_corruption: bool,
+    /// False only to simulate a node of an earlier release, which treats a read probe as a survey.
+    pub knows_probes: bool,
 }
 
 impl RaftConfig {
@@ -65,6 +67,7 @@ impl RaftConfig {
             heartbeat_ns: 150_000_000,
             election_timeout_ns: 1_000_000_000,
             fence_on_corruption: true,
+            knows_probes: true,
         }
     }
 }
@@ -290,6 +293,8 @@ pub struct Ready {
     /// Results of `MultiRaft::read_index`: group, read ID and the index to apply before the read is linearizable.
     /// `None` if leadership was lost.
     pub reads: Vec<(GroupId, u64, Option<u64>)>,
+    /// Groups for which `MultiRaft::is_readable` has changed.
+    pub readable_changed: Vec<GroupId>,
     /// Groups that pin old segments. Checkpoint them and call `MultiRaft::set_checkpoint`.
     pub needs_checkpoint: Vec<GroupId>,
     /// Outgoing packets with their destination node.

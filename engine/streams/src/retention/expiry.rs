@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::api::{StreamConfig, CLOCK_STEP_NS};
+use crate::api::{StreamConfig, StreamContext, CLOCK_STEP_NS};
 use crate::encoding::binary::Reader;
-use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
+use crate::encoding::headers::{parse_ttl_as, PublishHeaders, Ttl};
+use crate::formats::Format;
 use crate::store::{BlockStorage, Store};
 
 /// TTL deadlines and the position of the `max_age` scan.
@@ -36,15 +37,15 @@ impl Expiry {
     pub(super) fn next_too_old(
         &mut self,
         store: &mut Store<impl BlockStorage>,
-        config: &StreamConfig,
-        now_ns: i64,
+        ctx: &StreamContext<'_>,
     ) -> Option<u64> {
+        let (config, now_ns) = (ctx.config, ctx.time_ns);
         loop {
             let (seq, time_ns) = self.oldest(store, config)?;
             if time_ns.saturating_add(config.max_age) > now_ns {
                 return None;
             }
-            if !(config.allow_msg_ttl && never_expires(store, seq)) {
+            if !(config.allow_msg_ttl && never_expires(store, seq, ctx.format)) {
                 return Some(seq);
             }
             self.age_exempt_until = seq;
@@ -120,7 +121,9 @@ impl Expiry {
     }
 }
 
-fn never_expires(store: &mut Store<impl BlockStorage>, seq: u64) -> bool {
+fn never_expires(store: &mut Store<impl BlockStorage>, seq: u64, format: Format) -> bool {
     let message = store.message(seq);
-    message.is_some_and(|m| PublishHeaders::parse(m.headers).ttl.is_some_and(|ttl| parse_ttl(ttl) == Some(Ttl::Never)))
+    message.is_some_and(|m| {
+        PublishHeaders::parse(m.headers).ttl.is_some_and(|ttl| parse_ttl_as(ttl, format) == Some(Ttl::Never))
+    })
 }

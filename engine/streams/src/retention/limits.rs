@@ -1,10 +1,11 @@
 //! Removal by count, size and age.
 
-use super::{Contents, BY_LIMITS};
+use super::{Contents, Loading, DELETED};
 use crate::api::{Discard, StreamConfig, StreamContext};
-use crate::encoding::headers::{PublishHeaders, Ttl};
+use crate::encoding::headers::{fields, Ttl};
 use crate::encoding::times::format_duration;
 use crate::entry::InboundMessage;
+use crate::formats::Format;
 use crate::store::BlockStorage;
 
 impl<B: BlockStorage> Contents<B> {
@@ -15,26 +16,30 @@ impl<B: BlockStorage> Contents<B> {
         if per_subject > 0 {
             self.trim_subject(subject, per_subject as u64, ctx);
         }
-        self.enforce_totals(ctx);
+        if ctx.config.discard == Discard::Old {
+            self.enforce_totals(ctx);
+        }
     }
 
     /// Enforces the count and size limits after a configuration update.
     pub(crate) fn reconfigure(&mut self, ctx: &mut StreamContext<'_>) {
         self.expiry.restart_age_scan();
         self.enforce_per_subject(ctx);
-        self.enforce_totals(ctx);
+        if ctx.config.discard == Discard::Old || ctx.format >= Format::V2 {
+            self.enforce_totals(ctx);
+        }
     }
 
     fn enforce_totals(&mut self, ctx: &mut StreamContext<'_>) {
         let (messages_max, bytes_max) = (ctx.config.max_msgs, ctx.config.max_bytes);
-        if ctx.config.discard == Discard::New || (messages_max <= 0 && bytes_max <= 0) {
+        if messages_max <= 0 && bytes_max <= 0 {
             return;
         }
         loop {
             let totals = self.store.totals();
             let fits = (messages_max <= 0 || totals.messages as i64 <= messages_max)
                 && (bytes_max <= 0 || totals.bytes as i64 <= bytes_max);
-            if fits || !self.remove(totals.first_seq, BY_LIMITS, ctx) {
+            if fits || !self.remove(totals.first_seq, DELETED, ctx) {
                 return;
             }
         }
@@ -53,43 +58,72 @@ impl<B: BlockStorage> Contents<B> {
     /// Removes all but the newest `count` messages of a subject.
     pub(crate) fn trim_subject(&mut self, subject: &[u8], count: u64, ctx: &mut StreamContext<'_>) {
         while let Some(first) = self.store.subject_by_name(subject).filter(|s| s.count > count).map(|s| s.first) {
-            if !self.remove(first, BY_LIMITS, ctx) {
+            if !self.remove(first, DELETED, ctx) {
                 return;
             }
         }
     }
 
     /// Removes the messages whose TTL or `max_age` has passed.
-    pub(crate) fn expire(&mut self, ctx: &mut StreamContext<'_>) {
-        while let Some(seq) = self.expiry.pop_deadline(ctx.time_ns) {
-            self.expire_one(seq, ctx);
+    pub(crate) fn expire(
+        &mut self,
+        ctx: &mut StreamContext<'_>,
+        mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
+    ) {
+        if self.is_expiry_suspended(ctx.config) {
+            return;
         }
-        while let Some(seq) = self.expiry.next_too_old(&mut self.store, ctx.config, ctx.time_ns) {
-            self.expire_one(seq, ctx);
+        while let Some(seq) = self.expiry.pop_deadline(ctx.time_ns) {
+            self.expire_one(seq, ctx, &mut store_marker);
+        }
+        while let Some(seq) = self.expiry.next_too_old(&mut self.store, ctx) {
+            self.expire_one(seq, ctx, &mut store_marker);
         }
     }
 
     /// Returns when the next message expires.
     pub(crate) fn expiry_due_ns(&mut self, config: &StreamConfig) -> Option<i64> {
-        self.expiry.due_ns(&mut self.store, config)
+        self.expiry.due_ns(&mut self.store, config).filter(|_| !self.is_expiry_suspended(config))
+    }
+
+    fn is_expiry_suspended(&self, config: &StreamConfig) -> bool {
+        config.subject_delete_marker_ttl > 0 && self.loading != Loading::Idle
     }
 
     /// Removes an expired message. The last one on a subject leaves a delete marker if configured.
-    fn expire_one(&mut self, seq: u64, ctx: &mut StreamContext<'_>) {
-        let marker_ttl = ctx.config.subject_delete_marker_ttl;
+    fn expire_one(
+        &mut self,
+        seq: u64,
+        ctx: &mut StreamContext<'_>,
+        mut store_marker: impl FnMut(&InboundMessage<'_>, &mut Self, &mut StreamContext<'_>),
+    ) {
+        let marker_ttl = ctx.marker_ttl_ns();
         let mut marked = None;
-        if marker_ttl > 0 {
-            let message = self.store.message(seq).filter(|m| PublishHeaders::parse(m.headers).marker.is_none());
+        if marker_ttl > 0 && (!ctx.config.sealed || ctx.format == Format::V1) {
+            let message = self.store.message(seq).filter(|m| !is_marker(m.headers, ctx.format));
             let subject = message.map(|message| message.subject.to_vec());
             marked = subject.filter(|name| self.store.subject_by_name(name).is_some_and(|subject| subject.count == 1));
         }
-        self.remove(seq, BY_LIMITS, ctx);
+        self.remove(seq, DELETED, ctx);
         if let Some(subject) = marked {
             let ttl = format_duration(marker_ttl);
             let headers =
                 format!("NATS/1.0\r\nNats-Marker-Reason: MaxAge\r\nNats-TTL: {ttl}\r\nNats-Rollup: sub\r\n\r\n");
             let marker = InboundMessage { subject: &subject, headers: headers.as_bytes(), ..InboundMessage::default() };
-            self.append(&marker, ctx.time_ns, Ttl::After(marker_ttl), ctx.is_leader);
+            if ctx.format == Format::V1 {
+                self.append(&marker, ctx.time_ns, Ttl::After(marker_ttl), ctx.is_leader);
+            } else {
+                store_marker(&marker, self, ctx);
+            }
         }
     }
+}
+
+/// Returns whether a message records the removal of its subject. From format 2 on, a key-value purge entry does.
+fn is_marker(headers: &[u8], format: Format) -> bool {
+    fields(headers).any(|field| match field {
+        (b"Nats-Marker-Reason", reason) => !reason.is_empty() || format == Format::V1,
+        (b"KV-Operation", b"PURGE") => format >= Format::V2,
+        _ => false,
+    })
 }

@@ -1,8 +1,12 @@
 //! The messages and consumers of a stream, and every rule that removes a message.
 
 mod expiry;
+mod holds;
 mod limits;
+mod loading;
 mod policy;
+
+pub(crate) use loading::Loading;
 
 use serde_json::json;
 
@@ -11,32 +15,43 @@ use crate::consumer::{ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
+use crate::schedule::ScheduleIndex;
 use crate::store::{BlockStorage, Filter, Store, SubjectId};
 use expiry::Expiry;
+use holds::Holds;
 
 /// A stream's messages and consumers. Messages are added and removed only here, so that the consumers see each change.
 #[derive(Debug)]
 pub(crate) struct Contents<B: BlockStorage> {
     store: Store<B>,
     consumers: Consumers,
+    holds: Holds,
     recent_deliveries: RecentDeliveries,
     expiry: Expiry,
+    schedules: ScheduleIndex,
+    /// The whole stream was purged at some time, so it reports a first sequence even if it never had a message.
+    was_purged: bool,
+    loading: Loading,
     /// A message was erased since the last `take_erased`.
     has_erased: bool,
     /// Reusable buffer for sequences that a consumer has released.
     released: Vec<u64>,
 }
 
-const BY_LIMITS: &str = "Message deleted by stream limits";
 const DELETED: &str = "Unacknowledged message was deleted";
+const NO_ADVISORY: &str = "";
 
 impl<B: BlockStorage> Contents<B> {
     pub(crate) fn new(store: Store<B>, seed: u64) -> Self {
         Self {
             store,
             consumers: Consumers::new(seed),
+            holds: Holds::default(),
             recent_deliveries: RecentDeliveries::default(),
             expiry: Expiry::default(),
+            schedules: ScheduleIndex::default(),
+            was_purged: false,
+            loading: Loading::Idle,
             has_erased: false,
             released: Vec::new(),
         }
@@ -63,12 +78,61 @@ impl<B: BlockStorage> Contents<B> {
         &mut self.consumers
     }
 
+    pub(crate) fn holds_mut(&mut self) -> &mut Holds {
+        &mut self.holds
+    }
+
     pub(crate) fn expiry(&self) -> &Expiry {
         &self.expiry
     }
 
     pub(crate) fn expiry_mut(&mut self) -> &mut Expiry {
         &mut self.expiry
+    }
+
+    pub(crate) fn schedules(&self) -> &ScheduleIndex {
+        &self.schedules
+    }
+
+    /// Borrows the schedules together with the store that holds their definitions.
+    pub(crate) fn schedules_mut(&mut self) -> (&mut ScheduleIndex, &mut Store<B>) {
+        (&mut self.schedules, &mut self.store)
+    }
+
+    pub(crate) fn loading(&self) -> Loading {
+        self.loading
+    }
+
+    pub(crate) fn set_loading(&mut self, loading: Loading, time_ns: i64) {
+        if std::mem::replace(&mut self.loading, loading) != Loading::Idle && loading == Loading::Idle {
+            self.schedules.skip_missed(&mut self.store, time_ns);
+        }
+    }
+
+    pub(crate) fn was_purged(&self) -> bool {
+        self.was_purged
+    }
+
+    /// Resets the state that checkpoints of format 1 omit, and that therefore differs between replicas.
+    pub(crate) fn begin_format2(&mut self) {
+        (self.schedules, self.was_purged) = Default::default();
+    }
+
+    pub(crate) fn save_format2(&self, out: &mut Vec<u8>) {
+        out.extend([self.was_purged.into(), self.loading as u8]);
+        self.schedules.save(out);
+    }
+
+    pub(crate) fn restore_format2(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+        self.was_purged = rest.u8()? == 1;
+        self.loading = Loading::from_code(rest.u8()?)?;
+        self.schedules.restore(rest)
+    }
+
+    /// Returns the size that a message would have in this stream.
+    #[inline]
+    pub(crate) fn size_of(&self, message: &InboundMessage<'_>) -> u64 {
+        self.store.message_size(message.subject.len(), message.headers.len(), message.payload.len())
     }
 
     /// Borrows the consumers together with what they need to deliver.
@@ -78,7 +142,18 @@ impl<B: BlockStorage> Contents<B> {
         ctx: &'a mut StreamContext<'_>,
     ) -> (&'a mut Consumers, ConsumerContext<'a, B>) {
         let Self { store, consumers, recent_deliveries, .. } = self;
-        (consumers, ConsumerContext { store, out: ctx.out, setup: ctx.setup, recent_deliveries, rng: ctx.rng, now_ns })
+        (
+            consumers,
+            ConsumerContext {
+                store,
+                out: ctx.out,
+                setup: ctx.setup,
+                recent_deliveries,
+                rng: ctx.rng,
+                now_ns,
+                format: ctx.format,
+            },
+        )
     }
 
     pub(crate) fn restore_consumers(&mut self, rest: &mut Reader<'_>, setup: &StreamSetup) -> Option<()> {
@@ -97,6 +172,7 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn append(&mut self, message: &InboundMessage<'_>, time_ns: i64, ttl: Ttl, is_leader: bool) -> u64 {
         let seq = self.store.append(time_ns, message.subject, message.headers, message.payload);
         self.consumers.on_stored(message.subject, is_leader);
+        self.schedules.on_stored(seq, time_ns, message);
         if let Ttl::After(ns) = ttl {
             self.expiry.add_deadline(time_ns.saturating_add(ns), seq);
         }
@@ -127,13 +203,16 @@ impl<B: BlockStorage> Contents<B> {
     }
 
     fn notify_removed(&mut self, seq: u64, id: SubjectId, reason: &str, ctx: &mut StreamContext<'_>) {
+        self.schedules.on_removed(seq);
         if self.consumers.len() == 0 {
             return;
         }
         let Some(subject) = self.store.subject(id) else { return };
         let is_leader = ctx.is_leader;
         self.consumers.for_each_affected(seq, subject.name(), |consumer| {
-            if let Some((consumer_seq, deliveries)) = consumer.on_removed(seq).filter(|_| is_leader) {
+            if let Some((consumer_seq, deliveries)) =
+                consumer.on_removed(seq).filter(|_| is_leader && reason != NO_ADVISORY)
+            {
                 let event = json!({
                     "what": "terminated", "consumer": consumer.name, "consumer_seq": consumer_seq, "stream_seq": seq,
                     "deliveries": deliveries, "reason": reason,
@@ -154,7 +233,8 @@ impl<B: BlockStorage> Contents<B> {
             self.store.remove(self.store.totals().first_seq);
         }
         let first = self.store.totals().first_seq;
-        self.consumers.iter_mut().for_each(|consumer| consumer.on_purged(first));
+        self.schedules.on_purged(first);
+        self.consumers.on_purged(first);
         before - self.store.totals().messages
     }
 
@@ -163,6 +243,7 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn purge(&mut self, filter: &str, seq: u64, keep: u64, ctx: &mut StreamContext<'_>) -> u64 {
         let totals = self.store.totals();
         if filter.is_empty() || filter == ">" {
+            self.was_purged |= (seq, keep) == (0, 0);
             let first_kept = match (seq, keep) {
                 (0, 0) => totals.last_seq + 1,
                 (0, keep) => match totals.messages.checked_sub(keep) {
@@ -181,7 +262,10 @@ impl<B: BlockStorage> Contents<B> {
             next = self.store.next(&mut matcher, at + 1);
         }
         found.truncate(found.len().saturating_sub(keep as usize));
-        found.into_iter().filter(|&seq| self.remove(seq, DELETED, ctx)).count() as u64
+        let reason = if found.len() == 1 { DELETED } else { NO_ADVISORY };
+        let purged = found.into_iter().filter(|&seq| self.remove(seq, reason, ctx)).count() as u64;
+        self.consumers.on_subject_purged(filter.as_bytes(), &mut self.store, ctx.format);
+        purged
     }
 
     /// Returns the sequence that has `before` live messages before it.

@@ -3,7 +3,7 @@
 //! | Retention | Removed |
 //! |---|---|
 //! | limits | never |
-//! | work queue | when a consumer that received it has acknowledged or terminated it |
+//! | work queue | when a consumer has acknowledged or terminated it and, from format 2, no other one needs it |
 //! | interest | when no consumer needs it |
 //!
 //! A consumer needs each matching message that it has yet to deliver, and each delivered but unacknowledged one, even
@@ -13,6 +13,7 @@ use super::Contents;
 use crate::api::{Retention, StreamContext};
 use crate::consumer::AckRecord;
 use crate::encoding::binary::Reader;
+use crate::formats::Format;
 use crate::store::BlockStorage;
 
 /// Why a message is checked for removal.
@@ -37,12 +38,20 @@ impl<B: BlockStorage> Contents<B> {
         let Some(subject) = self.store.subject_of(seq).and_then(|id| self.store.subject(id)) else { return };
         let removable = match ctx.config.retention {
             Retention::Limits => false,
-            Retention::WorkQueue => cause == ReleaseCause::Consumed,
+            Retention::WorkQueue => {
+                cause == ReleaseCause::Consumed
+                    && (ctx.format == Format::V1 || !self.consumers.any_needs(seq, subject.name()))
+            }
             Retention::Interest => !self.consumers.any_needs(seq, subject.name()),
         };
-        if removable {
+        if removable && !self.holds.contains(seq) {
             self.delete(seq, ctx);
         }
+    }
+
+    /// Rechecks an acknowledged message after a hold on it has ended.
+    pub(crate) fn release_consumed(&mut self, seq: u64, ctx: &mut StreamContext<'_>) {
+        self.release(seq, ReleaseCause::Consumed, ctx);
     }
 
     /// Rechecks all messages starting at `from`, after consumers have changed.
@@ -59,7 +68,7 @@ impl<B: BlockStorage> Contents<B> {
         let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return };
         let mut released = std::mem::take(&mut self.released);
         let exists = |seq| store.subject_of(seq).is_some();
-        consumer.apply_deliveries(&mut rest, exists, |seq| {
+        consumer.apply_deliveries(&mut rest, ctx, exists, |seq| {
             if !keeps_all {
                 released.push(seq);
             }
@@ -72,6 +81,9 @@ impl<B: BlockStorage> Contents<B> {
         let Some(record) = AckRecord::read(&mut rest) else { return };
         let keeps_all = ctx.config.retention == Retention::Limits;
         let Some(consumer) = self.consumers.get_mut(number) else { return };
+        if !ctx.is_leader {
+            consumer.on_remote_ack(ctx.time_ns);
+        }
         let mut released = std::mem::take(&mut self.released);
         consumer.apply_ack(&record, |seq| {
             if !keeps_all {

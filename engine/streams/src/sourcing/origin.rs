@@ -1,5 +1,7 @@
 //! The origin streams named by `mirror` and `sources`.
 
+use std::borrow::Cow;
+
 use natsfleet_core::collections::hash::{siphash, Rng};
 use natsfleet_core::subjects::mapping::Transform;
 use serde::Deserialize;
@@ -15,6 +17,13 @@ struct SourceConfig {
     filter_subject: String,
     subject_transforms: Vec<TransformConfig>,
     external: Value,
+    consumer: ExistingConsumer,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ExistingConsumer {
+    name: String,
 }
 
 /// The origin stream of a mirror or source.
@@ -24,10 +33,13 @@ pub(super) struct Origin {
     key: u64,
     is_mirror: bool,
     transforms: Vec<Transform>,
+    /// The stream's own `subject_transform`, which follows those of the source.
+    stream_transform: Option<Transform>,
     /// Filters and destinations, formatted for `Nats-Stream-Source`.
     filters: String,
     destinations: String,
     name: String,
+    config: Value,
 }
 
 impl Origin {
@@ -39,22 +51,33 @@ impl Origin {
         self.is_mirror
     }
 
-    /// Applies the first matching subject transform.
-    pub(super) fn map_subject(&self, subject: &[u8], rng: &mut Rng) -> Vec<u8> {
-        let mut mapped = Vec::new();
-        match self.transforms.iter().find(|transform| transform.matches(subject)) {
-            Some(transform) => transform.apply(subject, &mut |bound| rng.below(bound), &mut mapped),
-            None => mapped.extend_from_slice(subject),
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn config(&self) -> &Value {
+        &self.config
+    }
+
+    /// Applies the source's first matching subject transform, then the stream's.
+    pub(super) fn map_subject<'a>(&self, subject: &'a [u8], rng: &mut Rng) -> Cow<'a, [u8]> {
+        let mut subject = Cow::Borrowed(subject);
+        for transforms in [self.transforms.as_slice(), self.stream_transform.as_slice()] {
+            if let Some(transform) = transforms.iter().find(|transform| transform.matches(&subject)) {
+                let mut mapped = Vec::new();
+                transform.apply(&subject, &mut |bound| rng.below(bound), &mut mapped);
+                subject = Cow::Owned(mapped);
+            }
         }
-        mapped
+        subject
     }
 
     /// Returns the value of `Nats-Stream-Source` for a message. A mirror adds none.
-    pub(super) fn source_header(&self, seq: u64, subject: &[u8], identity: &str) -> Option<String> {
+    pub(super) fn source_header(&self, label: &str, seq: u64, subject: &[u8], identity: &str) -> Option<String> {
         (!self.is_mirror).then(|| {
-            let Self { name, filters, destinations, .. } = self;
+            let Self { filters, destinations, .. } = self;
             let from = String::from_utf8_lossy(subject);
-            let full = format!("{name} {seq} {filters} {destinations} {from} {identity}");
+            let full = format!("{label} {seq} {filters} {destinations} {from} {identity}");
             full.trim_end().to_string() // older servers send no stream identity
         })
     }
@@ -64,12 +87,11 @@ impl Origin {
 pub(super) fn parse_origins(config: &StreamConfig) -> Vec<Origin> {
     let mirror = config.mirror.is_object().then_some((true, &config.mirror));
     let sources = config.sources.as_array().into_iter().flatten().map(|source| (false, source));
-    let all = mirror.into_iter().chain(sources);
-    let read = |(is_mirror, value): (bool, &Value)| (is_mirror, SourceConfig::deserialize(value).unwrap_or_default());
-    all.map(read).map(|(is_mirror, source)| build_origin(is_mirror, &source)).collect()
+    mirror.into_iter().chain(sources).map(|(is_mirror, value)| build_origin(is_mirror, value, config)).collect()
 }
 
-fn build_origin(is_mirror: bool, source: &SourceConfig) -> Origin {
+fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig) -> Origin {
+    let source = SourceConfig::deserialize(value).unwrap_or_default();
     let or_all = |text: &str| if text.is_empty() { ">".to_string() } else { text.to_string() };
     let transforms = &source.subject_transforms;
     let joined = |select: fn(&TransformConfig) -> &String| {
@@ -79,7 +101,10 @@ fn build_origin(is_mirror: bool, source: &SourceConfig) -> Origin {
         true => (or_all(&source.filter_subject), ">".to_string()),
         false => (joined(|transform| &transform.src), joined(|transform| &transform.dest)),
     };
-    let text = format!("{}\n{}\n{filters}\n{destinations}", source.name, source.external);
+    let mut text = format!("{}\n{}\n{filters}\n{destinations}", source.name, source.external);
+    if !source.consumer.name.is_empty() {
+        text = format!("{text}\n{}", source.consumer.name);
+    }
     Origin {
         key: siphash((0, u64::from(is_mirror)), text.as_bytes()),
         is_mirror,
@@ -89,6 +114,8 @@ fn build_origin(is_mirror: bool, source: &SourceConfig) -> Origin {
             .collect(),
         filters,
         destinations,
+        stream_transform: config.subject_transform.as_ref().and_then(|own| compile_transform(&own.src, &own.dest)),
         name: source.name.clone(),
+        config: value.clone(),
     }
 }

@@ -1,11 +1,12 @@
 //! The bodies of `Sourced` records. Each starts with an origin's key or one of two reserved keys.
 
-use crate::api::{Effects, StreamConfig, StreamContext};
+use crate::api::{Effects, StreamConfig};
 use crate::encoding::binary::{push_string, Reader};
-use crate::encoding::headers::{parse_ttl, push_number, push_with, PublishHeaders, Ttl};
+use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
 use crate::entry::{push_record, InboundMessage, InboundMessages, RecordKind};
 use crate::store::Message;
 
+/// Key of the flow control responses that earlier releases wrote. They change no state.
 const FLOW_CONTROL: u64 = 0;
 /// Source key for messages restored from a backup, which are stored like mirrored ones.
 pub(super) const RESTORED: u64 = u64::MAX;
@@ -13,30 +14,6 @@ pub(super) const RESTORED: u64 = u64::MAX;
 /// In a restored record's identity field, adds its message ID to the duplicate window. Stored records with an empty
 /// field are replayed without doing so.
 pub(super) const WITH_MESSAGE_ID: &[u8] = b"id";
-
-/// A decoded record.
-pub(super) enum SourcedRecord<'a> {
-    Message(SourcedMessage<'a>),
-    FlowControl(FlowControlResponse<'a>),
-}
-
-impl<'a> SourcedRecord<'a> {
-    #[inline]
-    pub(super) fn read(mut rest: Reader<'a>) -> Option<Self> {
-        Some(match rest.u64()? {
-            FLOW_CONTROL => {
-                Self::FlowControl(FlowControlResponse { consumer_seq: rest.u64()?, seq: rest.u64()?, reply: rest.0 })
-            }
-            key => Self::Message(SourcedMessage {
-                key,
-                seq: rest.u64()?,
-                time_ns: rest.i64()?,
-                identity: rest.string()?,
-                message: InboundMessages::new(rest.0).next()?,
-            }),
-        })
-    }
-}
 
 /// A message in its final form, with its sequence and timestamp in the origin.
 pub(crate) struct SourcedMessage<'a> {
@@ -46,6 +23,8 @@ pub(crate) struct SourcedMessage<'a> {
     /// Changes when the origin is recreated.
     pub(super) identity: &'a [u8],
     pub(super) message: InboundMessage<'a>,
+    /// The origin sequence that must be stored first; 0 for none. A trailing field, which format 1 ignores.
+    pub(super) previous: u64,
 }
 
 impl<'a> SourcedMessage<'a> {
@@ -53,16 +32,33 @@ impl<'a> SourcedMessage<'a> {
     pub(crate) fn restored(message: Message<'a>) -> Self {
         let Message { seq, time_ns, subject, headers, payload } = message;
         let message = InboundMessage { subject, headers, payload, ..InboundMessage::default() };
-        Self { key: RESTORED, seq, time_ns, identity: WITH_MESSAGE_ID, message }
+        Self { key: RESTORED, seq, time_ns, identity: WITH_MESSAGE_ID, message, previous: 0 }
+    }
+
+    #[inline]
+    pub(super) fn read(mut rest: Reader<'a>) -> Option<Self> {
+        let key = rest.u64().filter(|&key| key != FLOW_CONTROL)?;
+        let (seq, time_ns, identity) = (rest.u64()?, rest.i64()?, rest.string()?);
+        let message = InboundMessages::new(rest.0).next()?;
+        let message_bytes = rest.u32()? as usize;
+        rest.bytes(message_bytes)?;
+        Some(Self { key, seq, time_ns, identity, message, previous: rest.u64().unwrap_or(0) })
     }
 
     pub(crate) fn propose(&self, out: &mut Effects) {
-        push_record(&mut out.propose, RecordKind::Sourced, |body| {
+        self.write(&mut out.propose);
+    }
+
+    pub(super) fn write(&self, out: &mut Vec<u8>) {
+        push_record(out, RecordKind::Sourced, |body| {
             body.extend_from_slice(&self.key.to_le_bytes());
             body.extend_from_slice(&self.seq.to_le_bytes());
             body.extend_from_slice(&self.time_ns.to_le_bytes());
             push_string(body, self.identity);
             self.message.write(body);
+            if self.previous > 0 {
+                body.extend_from_slice(&self.previous.to_le_bytes());
+            }
         });
     }
 
@@ -72,33 +68,5 @@ impl<'a> SourcedMessage<'a> {
         let headers = PublishHeaders::parse(self.message.headers);
         let ttl = headers.ttl.filter(|_| config.allow_msg_ttl).and_then(parse_ttl);
         (headers.msg_id, ttl.unwrap_or(Ttl::StreamDefault))
-    }
-}
-
-/// A response to the origin's flow control request. It goes through the Raft log, so that it is sent only after the
-/// earlier messages are stored: the origin may then discard them.
-pub(super) struct FlowControlResponse<'a> {
-    pub(super) consumer_seq: u64,
-    pub(super) seq: u64,
-    pub(super) reply: &'a [u8],
-}
-
-impl FlowControlResponse<'_> {
-    pub(super) fn propose(&self, out: &mut Effects) {
-        push_record(&mut out.propose, RecordKind::Sourced, |body| {
-            for number in [FLOW_CONTROL, self.consumer_seq, self.seq] {
-                body.extend_from_slice(&number.to_le_bytes());
-            }
-            body.extend_from_slice(self.reply);
-        });
-    }
-
-    pub(super) fn send(&self, ctx: &mut StreamContext<'_>) {
-        let mut headers = Vec::new();
-        push_with(&mut headers, b"", |out| {
-            push_number(out, "Nats-Last-Consumer", self.consumer_seq);
-            push_number(out, "Nats-Last-Stream", self.seq);
-        });
-        ctx.out.send(ctx.address(), self.reply, b"", &headers, b"");
     }
 }

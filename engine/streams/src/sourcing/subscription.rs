@@ -1,180 +1,228 @@
-//! The leader's end of a hidden consumer on an origin: gap detection, heartbeats and flow control.
+//! The leader's end of a consumer on an origin: gap detection, heartbeats and flow control.
 
 use serde::Deserialize;
 use serde_json::json;
 
+use super::admission::Rejection;
+use super::backlog::Backlog;
+use super::delivery::{copy_headers, find_header, parse_delivery_metadata, DeliveryMetadata};
 use super::origin::Origin;
-use super::record::FlowControlResponse;
-use super::SourcedMessage;
-use crate::api::{Effects, StreamContext};
-use crate::encoding::headers::{fields, push_line};
+use super::{Outcome, SourcedMessage};
+use crate::api::{ApiError, Discard, Effects, StreamContext};
+use crate::encoding::headers::{push_number, push_with};
 use crate::entry::InboundMessage;
+use crate::store::{BlockStorage, Store};
 
-/// Command that binds a deliver subject to a source.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// Command that binds a deliver subject to the source with this `key`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
 pub(crate) struct AttachSource {
-    source: usize,
+    /// Identifies the source in `gap` events.
+    link: u64,
+    pub(super) key: u64,
     deliver: String,
-    #[serde(default)]
-    identity: String,
+    pub(super) identity: String,
+    /// The origin's name in `Nats-Stream-Source`.
+    label: String,
+    /// The origin sequence before the consumer's first delivery.
+    pub(super) after_seq: u64,
+    /// The consumer has the `flow_control` ack policy.
+    takes_acks: bool,
 }
 
-/// The leader's state for a source's hidden consumer.
-#[derive(Debug)]
+/// The sequences of a delivery in the consumer and in the origin.
+#[derive(Debug, Default, Clone, Copy)]
+struct Position {
+    consumer_seq: u64,
+    seq: u64,
+}
+
+/// The leader's state for a source's consumer.
+#[derive(Debug, Default)]
 pub(super) struct SourceSubscription {
-    source: usize,
-    deliver: String,
-    identity: String,
-    /// Next expected consumer sequence; 0 after a gap.
-    next_consumer_seq: u64,
-    /// Origin sequence of the last message received.
-    last_origin_seq: u64,
-    lag: u64,
-    /// Time of the last message or heartbeat.
+    consumer: AttachSource,
+    /// A gap was reported, so further deliveries are ignored.
+    has_gap: bool,
+    received: Position,
+    /// Origin sequence of the last message that was stored or skipped as a duplicate.
+    stored_seq: u64,
+    /// Origin sequence in the last flow control response.
+    acked_seq: u64,
+    /// Reply subject of the open flow control request, and the last delivery before it.
+    flow_control: Option<(Vec<u8>, Position)>,
+    backlog: Backlog,
+    /// Messages that the origin has yet to deliver.
+    pending: u64,
+    /// Time of the last message or heartbeat, or else of the first consumer.
     active_ns: Option<i64>,
+    /// Why the next message cannot be stored.
+    error: Option<ApiError>,
+    /// Reusable buffer.
+    headers: Vec<u8>,
 }
 
 impl SourceSubscription {
-    pub(super) fn new(command: AttachSource) -> Self {
-        let AttachSource { source, deliver, identity } = command;
-        Self { source, deliver, identity, next_consumer_seq: 1, last_origin_seq: 0, lag: 0, active_ns: None }
-    }
-
-    /// Returns the origin's index in the configuration.
-    pub(super) fn source(&self) -> usize {
-        self.source
+    /// Starts over with a new consumer. The lag, the idle time and the error stay until it delivers.
+    pub(super) fn attach(&mut self, consumer: AttachSource, now_ns: i64) {
+        let (pending, active_ns) = (self.lag(), self.active_ns.or(Some(now_ns)));
+        *self = Self { consumer, pending, active_ns, error: self.error.take(), ..Self::default() };
     }
 
     pub(super) fn deliver_subject(&self) -> &[u8] {
-        self.deliver.as_bytes()
+        self.consumer.deliver.as_bytes()
     }
 
     pub(super) fn lag(&self) -> u64 {
-        self.lag
+        self.pending.saturating_add(self.backlog.len())
     }
 
     pub(super) fn active_ns(&self) -> Option<i64> {
         self.active_ns
     }
 
-    /// Proposes the next message or a flow control response, or reports a gap.
+    pub(super) fn error(&self) -> Option<&ApiError> {
+        self.error.as_ref()
+    }
+
+    /// Proposes the next message, handles a status message, or reports a gap.
     pub(super) fn receive(
         &mut self,
         message: &InboundMessage<'_>,
-        origins: &[Origin],
+        origin: &Origin,
         now_ns: i64,
         ctx: &mut StreamContext<'_>,
     ) {
         self.active_ns = Some(now_ns);
-        if self.next_consumer_seq == 0 {
+        if self.has_gap {
             return;
         }
-        let Some(origin) = origins.get(self.source) else { return };
-        let Some(metadata) = parse_delivery_metadata(message.reply) else {
-            let mut last_headers = fields(message.headers).filter(|(name, _)| *name == b"Nats-Last-Consumer");
-            let last: u64 =
-                last_headers.next().and_then(|(_, last)| std::str::from_utf8(last).ok()?.parse().ok()).unwrap_or(0);
-            // A heartbeat repeats a flow control request whose response was lost.
-            let stalled = fields(message.headers).find(|(name, _)| *name == b"Nats-Consumer-Stalled");
-            let reply = stalled.map_or(message.reply, |(_, subject)| subject);
-            if last >= self.next_consumer_seq {
-                self.report_gap(ctx.out);
-            } else if !reply.is_empty() {
-                FlowControlResponse { consumer_seq: self.next_consumer_seq - 1, seq: self.last_origin_seq, reply }
-                    .propose(ctx.out);
-            }
-            return;
-        };
-        if metadata.consumer_seq != self.next_consumer_seq {
-            // The consumer may have been recreated. Ignore duplicates, and treat anything newer as a gap.
-            if metadata.consumer_seq > self.next_consumer_seq || metadata.seq > self.last_origin_seq {
-                self.report_gap(ctx.out);
-            }
-            return;
+        let Some(metadata) = parse_delivery_metadata(message.reply) else { return self.receive_status(message, ctx) };
+        let DeliveryMetadata { seq, consumer_seq, time_ns, pending, subject } = metadata;
+        let previous = self.received.seq;
+        // A step back is a gap too: the consumer was reset, or its stream was recreated.
+        let is_next = consumer_seq == self.received.consumer_seq + 1 && seq > previous.max(self.consumer.after_seq);
+        if !is_next || self.backlog.is_overflowing() {
+            return self.report_gap(ctx.out);
         }
-        self.next_consumer_seq += 1;
-        self.last_origin_seq = metadata.seq;
-        self.lag = metadata.pending;
-        let DeliveryMetadata { seq, time_ns, subject, .. } = metadata;
-        let mut headers = Vec::new();
-        push_headers(&mut headers, message.headers, origin.source_header(seq, subject, &self.identity).as_deref());
+        (self.received, self.pending) = (Position { consumer_seq, seq }, pending);
+        let AttachSource { key, label, identity, .. } = &self.consumer;
+        copy_headers(
+            &mut self.headers,
+            message.headers,
+            origin.source_header(label, seq, subject, identity).as_deref(),
+        );
         let subject = origin.map_subject(subject, ctx.rng);
         let message =
-            InboundMessage { tag: 0, subject: &subject, reply: b"", headers: &headers, payload: message.payload };
-        SourcedMessage { key: origin.key(), seq, time_ns, identity: self.identity.as_bytes(), message }
-            .propose(ctx.out);
+            InboundMessage { tag: 0, subject: &subject, reply: b"", headers: &self.headers, payload: message.payload };
+        let sourced = SourcedMessage { key: *key, seq, time_ns, identity: identity.as_bytes(), message, previous };
+        match ctx.config.discard == Discard::New || !self.backlog.is_empty() {
+            true => self.backlog.push(&sourced, ctx.out),
+            false => sourced.propose(ctx.out),
+        }
+    }
+
+    /// Handles a heartbeat or a flow control request.
+    fn receive_status(&mut self, message: &InboundMessage<'_>, ctx: &mut StreamContext<'_>) {
+        if !message.headers.starts_with(b"NATS/1.0 100") {
+            return;
+        }
+        // A heartbeat repeats a flow control request whose response was lost.
+        let reply = find_header(message.headers, "Nats-Consumer-Stalled").unwrap_or(message.reply);
+        if let Some(last) = find_header(message.headers, "Nats-Last-Consumer") {
+            if std::str::from_utf8(last).ok().and_then(|last| last.parse().ok()) != Some(self.received.consumer_seq) {
+                return self.report_gap(ctx.out);
+            }
+            if self.received.consumer_seq == 0 {
+                (self.error, self.pending) = (None, 0); // the origin no longer has the rejected message
+            }
+        }
+        if !reply.is_empty() && self.flow_control.as_ref().is_none_or(|(open, _)| open != reply) {
+            self.flow_control = Some((reply.to_vec(), self.received));
+        }
+        if self.consumer.takes_acks && self.backlog.is_blocked() && self.stored_seq > self.acked_seq {
+            // The origin can remove the stored messages while the rest wait. Its `max_ack_pending` bounds the backlog.
+            if let Some((_, covered)) = &mut self.flow_control {
+                *covered =
+                    Position { consumer_seq: self.received.consumer_seq - self.backlog.len(), seq: self.stored_seq };
+            }
+        }
+        self.respond_to_flow_control(ctx);
+    }
+
+    /// Responds once the messages before the request are stored, because the origin may then remove them.
+    #[inline]
+    fn respond_to_flow_control(&mut self, ctx: &mut StreamContext<'_>) {
+        let Some((reply, covered)) = self.flow_control.take_if(|(_, covered)| covered.seq <= self.stored_seq) else {
+            return;
+        };
+        self.acked_seq = covered.seq;
+        self.headers.clear();
+        push_with(&mut self.headers, b"", |out| {
+            push_number(out, "Nats-Last-Consumer", covered.consumer_seq);
+            push_number(out, "Nats-Last-Stream", covered.seq);
+        });
+        ctx.out.send(ctx.address(), &reply, b"", &self.headers, b"");
+    }
+
+    /// Reacts to the outcome of a proposed message.
+    #[inline]
+    pub(super) fn on_applied(&mut self, sourced: &SourcedMessage<'_>, outcome: Outcome, ctx: &mut StreamContext<'_>) {
+        if sourced.identity != self.consumer.identity.as_bytes() || sourced.seq > self.received.seq {
+            return; // from the previous consumer
+        }
+        match outcome {
+            Outcome::Stored => {
+                self.stored_seq = self.stored_seq.max(sourced.seq);
+                if !self.has_gap {
+                    self.error = None;
+                }
+                self.backlog.on_stored(sourced.seq, ctx.out);
+                self.respond_to_flow_control(ctx);
+            }
+            Outcome::OutOfOrder if !self.backlog.is_empty() => {}
+            Outcome::OutOfOrder => self.on_dropped(ctx.out),
+            Outcome::Rejected(Rejection::Full(demand)) => {
+                self.error = None;
+                if !self.backlog.block(sourced.seq, demand) {
+                    self.on_dropped(ctx.out);
+                }
+            }
+            Outcome::Rejected(Rejection::Invalid(error)) => {
+                self.error = Some(error);
+                self.on_dropped(ctx.out);
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn unblock(&mut self, store: &mut Store<impl BlockStorage>, ctx: &mut StreamContext<'_>) {
+        self.backlog.unblock(store, ctx);
+    }
+
+    /// Reports that a message did not reach the Raft log.
+    pub(super) fn fail(&mut self, error: &ApiError, out: &mut Effects) {
+        self.error = Some(error.clone());
+        self.on_dropped(out);
+    }
+
+    /// Counts a message that the origin must deliver again.
+    fn on_dropped(&mut self, out: &mut Effects) {
+        self.pending = self.pending.saturating_add(u64::from(self.backlog.is_empty()));
+        self.report_gap(out);
+    }
+
+    /// Drops a delivery for which the node or the account has no space.
+    pub(super) fn reject(&mut self, delivery: &DeliveryMetadata<'_>, error: &ApiError, out: &mut Effects) {
+        if !self.has_gap {
+            self.pending = delivery.pending;
+            self.fail(error, out);
+        }
     }
 
     /// Reports a gap, so that the control plane recreates the consumer after the last stored message.
     fn report_gap(&mut self, out: &mut Effects) {
-        self.next_consumer_seq = 0;
-        out.events.push(json!({"what": "gap", "source": self.source}).to_string());
-    }
-}
-
-/// Metadata from the reply subject of a delivery.
-#[derive(Debug, PartialEq, Eq)]
-struct DeliveryMetadata<'a> {
-    seq: u64,
-    consumer_seq: u64,
-    time_ns: i64,
-    pending: u64,
-    subject: &'a [u8],
-}
-
-fn parse_delivery_metadata(reply: &[u8]) -> Option<DeliveryMetadata<'_>> {
-    let numeric = |token: Option<&[u8]>| token.is_some_and(|t| !t.is_empty() && t.iter().all(u8::is_ascii_digit));
-    let mut rest = reply.strip_prefix(b"$JS.ACK.")?.splitn(8, |&byte| byte == b'.').skip(2).take(4);
-    let short = (0..4).all(|_| numeric(rest.next()));
-    let before = if short { 5 } else { 7 };
-    let mut tokens = reply.splitn(before + 4, |&byte| byte == b'.').skip(before);
-    let number = |token: Option<&[u8]>| std::str::from_utf8(token?).ok()?.parse().ok();
-    let (seq, consumer_seq) = (number(tokens.next())?, number(tokens.next())?);
-    let (time_ns, rest): (u64, _) = (number(tokens.next())?, tokens.next()?);
-    let (pending, subject) = rest.split_at_checked(memchr::memchr(b'@', rest)?)?;
-    Some(DeliveryMetadata {
-        seq,
-        consumer_seq,
-        time_ns: time_ns as i64,
-        pending: number(Some(pending))?,
-        subject: subject.get(1..)?,
-    })
-}
-
-/// Copies headers, except those that only applied to the origin. `source`, if given, replaces any `Nats-Stream-Source`.
-fn push_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&str>) {
-    let stale = |name: &[u8]| {
-        name.starts_with(b"Nats-Expected-")
-            || name.starts_with(b"Nats-Batch-")
-            || (name == b"Nats-Stream-Source" && source.is_some())
-    };
-    let start = out.len();
-    out.extend_from_slice(b"NATS/1.0\r\n");
-    let empty = out.len();
-    for (name, value) in fields(headers).filter(|(name, _)| !stale(name)) {
-        push_line(out, &String::from_utf8_lossy(name), value);
-    }
-    if let Some(source) = source {
-        push_line(out, "Nats-Stream-Source", source.as_bytes());
-    }
-    match out.len() == empty {
-        true => out.truncate(start),
-        false => out.extend_from_slice(b"\r\n"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_both_reply_subject_formats() {
-        let want = DeliveryMetadata { seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b.1.2.3.4.5" };
-        for prefix in ["$JS.ACK.S.c.1", "$JS.ACK._.szMpdrwD.S.c.1"] {
-            let reply = format!("{prefix}.7.9.5.3@a.b.1.2.3.4.5");
-            assert_eq!(parse_delivery_metadata(reply.as_bytes()).as_ref(), Some(&want), "{reply}");
+        if !std::mem::replace(&mut self.has_gap, true) {
+            out.events.push(json!({"what": "gap", "source": self.consumer.link}).to_string());
         }
-        assert_eq!(parse_delivery_metadata(b"$JS.FC.S.c.1234"), None);
     }
 }

@@ -184,6 +184,17 @@ impl<B: BlockStorage> Store<B> {
         self.obsolete.len() as u64 * u64::from(self.options.block_bytes) / 2
     }
 
+    /// Like `message`, but records no failure. A WAL replay can meet a message that a later entry has already erased.
+    pub(crate) fn peek(&mut self, seq: u64) -> Option<Message<'_>> {
+        let lost = self.lost.len();
+        if self.message(seq).is_none() {
+            self.lost.truncate(lost);
+            self.unavailable = None;
+            return None;
+        }
+        self.message(seq)
+    }
+
     /// Returns the sequences found to be corrupt.
     pub fn lost(&self) -> &[u64] {
         &self.lost

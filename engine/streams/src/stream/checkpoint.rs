@@ -7,7 +7,9 @@ use super::leader::LeaderSchedule;
 use super::log_progress::LogProgress;
 use super::Stream;
 use crate::api::{Retention, StreamConfig, StreamSetup};
+use crate::dead_letters::DeadLetters;
 use crate::encoding::binary::{push_string, Reader};
+use crate::formats::Format;
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
 use crate::sourcing::Sourcing;
@@ -15,6 +17,8 @@ use crate::store::{BlockStorage, Export, StorageError, Store, StoreOptions};
 
 const BLOCK_BYTES_MAX: u32 = 8 << 20;
 const BLOCK_BYTES_MIN: i64 = 64 << 10;
+/// Precedes the version from format 2 on. Format 1 starts with a log index, which never has this value.
+const VERSION_MARKER: [u8; 8] = [0xff; 8];
 
 /// The result of opening a stream.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -77,7 +81,9 @@ impl<B: BlockStorage> Stream<B> {
             ingest: Ingest::new(seed),
             publisher: Publisher::default(),
             sourcing: Sourcing::default(),
+            dead_letters: DeadLetters::default(),
             log: LogProgress::default(),
+            traces: Default::default(),
             leader: LeaderSchedule::default(),
         };
         match opened.extra {
@@ -114,11 +120,16 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Estimates the bytes that a checkpoint writes, for weighing it against log growth.
     pub fn checkpoint_bytes(&self) -> u64 {
-        self.contents.store().checkpoint_bytes()
+        self.contents.store().checkpoint_bytes() + self.dead_letters.outbox().copied_bytes()
     }
 
     /// The order of the sections is part of the checkpoint format.
     fn save(&self, out: &mut Vec<u8>) {
+        let format = self.env.format();
+        if format > Format::V1 {
+            out.extend_from_slice(&VERSION_MARKER);
+            out.push(format as u8);
+        }
         self.log.save(out);
         out.extend_from_slice(&self.env.time_ns().to_le_bytes());
         self.contents.expiry().save_age_scan(out);
@@ -126,12 +137,21 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.save_last_id(out);
         self.contents.expiry().save_deadlines(out);
         self.sourcing.save(out);
-        self.publisher.save(out);
+        self.publisher.save(&self.ingest, format, out);
+        if format >= Format::V2 {
+            self.contents.save_format2(out);
+        }
         self.ingest.save_window(out);
         self.contents.consumers().save(out);
+        self.contents.consumers().save_timers(format, out);
+        self.dead_letters.save(format, out);
     }
 
     fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+        if let Some(versioned) = rest.0.strip_prefix(&VERSION_MARKER) {
+            *rest = Reader(versioned);
+            self.env.raise_format(Format::from_version(rest.u8()?)?);
+        }
         self.log = LogProgress::restore(rest)?;
         self.env.advance_clock(rest.i64()?);
         self.contents.expiry_mut().restore_age_scan(rest)?;
@@ -139,9 +159,14 @@ impl<B: BlockStorage> Stream<B> {
         self.ingest.restore_last_id(rest)?;
         self.contents.expiry_mut().restore_deadlines(rest)?;
         self.sourcing.restore(rest)?;
-        self.publisher.restore(rest)?;
+        self.publisher.restore(&mut self.ingest, self.env.format(), rest)?;
+        if self.env.format() >= Format::V2 {
+            self.contents.restore_format2(rest)?;
+        }
         self.ingest.restore_window(rest)?;
-        self.contents.restore_consumers(rest, self.env.setup())
+        self.contents.restore_consumers(rest, self.env.setup())?;
+        self.contents.consumers_mut().restore_timers(self.env.format(), rest)?;
+        self.dead_letters.restore(self.env.format(), rest, &mut self.contents)
     }
 
     /// Starts a snapshot of the state at [`Stream::applied`] for another replica.

@@ -11,9 +11,12 @@ use crate::encoding::binary::Reader;
 use crate::entry::{push_record, RecordKind};
 use crate::error_codes::ErrorCode;
 use crate::query::InfoRequest;
-use crate::retention::Contents;
+use crate::retention::{Contents, Loading};
 use crate::sourcing::AttachSource;
 use crate::store::BlockStorage;
+
+/// The process ID of a command that needs no response.
+const NO_PROCESS: u64 = u64::MAX;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]
@@ -26,6 +29,7 @@ enum Command {
     Pause(Pause),
     Reset(Reset),
     Unpin(Unpin),
+    EndPulls {},
     Follow(AttachSource),
     EndBatch(EndBatch),
     SetState(SetState),
@@ -108,29 +112,44 @@ impl<B: BlockStorage> Stream<B> {
     /// | `reset` | `{name, seq}` | consumer info and `reset_seq` |
     /// | `set_state` | `{name, state}`: a consumer's position from a backup | `{}` |
     /// | `end_batch` | `{remove, sources}`, after restored messages | `{last_seq, messages}` |
+    /// | `end_pulls` | `{}`: tells waiting pull requests that the stream is deleted | `{}` |
     /// | `unpin` | `{name, group}` | `{}` |
-    /// | `follow` | `{source, deliver, identity}`: binds a deliver subject to a source | `{}` |
+    /// | `follow` | `{link, key, deliver, identity, ..}`: binds a deliver subject to a source | `{}` |
     ///
     /// The response appears in [`Effects::responses`] under `request_id`, immediately or once the command is applied,
     /// and only in the submitting process.
     pub fn submit_command(&mut self, text: &str, request_id: u64, now_ns: i64, out: &mut Effects) {
-        match serde_json::from_str(text) {
+        let command = serde_json::from_str(text);
+        match &command {
+            Ok(Command::CreateConsumer(create)) => create.prepare(&mut self.contents, &mut self.env.context(out)),
+            Ok(Command::Reset(reset)) => reset.prepare(&mut self.contents, out),
+            _ => {}
+        }
+        match command {
             Err(error) => out
                 .responses
                 .push((request_id, Err(ApiError::new(ErrorCode::InvalidJson, format!("invalid JSON: {error}"))))),
+            Ok(Command::EndPulls {}) => {
+                self.cancel_pull_requests("409 Consumer Deleted", out);
+                out.responses.push((request_id, Ok(json!({}).to_string())));
+            }
             Ok(Command::Unpin(unpin)) => {
                 let response = unpin.apply(now_ns, &mut self.contents, &mut self.env.context(out));
                 out.responses.push((request_id, response.map(|response| response.to_string())));
             }
             Ok(Command::Follow(follow)) => {
-                self.sourcing.attach(follow);
+                self.sourcing.attach(follow, now_ns, out);
                 out.responses.push((request_id, Ok(json!({}).to_string())));
             }
-            Ok(_) => push_record(&mut out.propose, RecordKind::Command, |body| {
-                body.extend_from_slice(&self.env.setup().process_id.to_le_bytes());
-                body.extend_from_slice(&request_id.to_le_bytes());
-                body.extend_from_slice(text.as_bytes());
-            }),
+            Ok(_) => propose_command(text, self.env.setup().process_id, request_id, out),
+        }
+    }
+
+    /// Makes the configuration the first record of an empty log. Call after becoming leader. A replica that joins later
+    /// is opened with the configuration of that time, and would otherwise apply the early entries under it.
+    pub fn propose_initial_config(&self, out: &mut Effects) {
+        if self.env.is_leader() && self.env.time_ns() == i64::MIN {
+            propose_command(&json!({"update": self.env.config()}).to_string(), NO_PROCESS, 0, out);
         }
     }
 
@@ -141,14 +160,23 @@ impl<B: BlockStorage> Stream<B> {
         let response = match command {
             Command::Update(config) => Ok(self.update(*config, out)),
             Command::Purge(command) => command.apply(contents, ctx),
-            Command::DeleteMessage(command) => command.apply(contents, ctx),
-            Command::CreateConsumer(command) => command.apply(contents, ctx),
+            Command::DeleteMessage(command) => command.apply(contents, ctx).inspect(|_| {
+                if !command.no_erase {
+                    self.dead_letters.outbox_mut().erase(command.seq, contents.consumers_mut(), ctx.is_leader);
+                }
+            }),
+            Command::CreateConsumer(command) => command
+                .apply(contents, ctx)
+                .inspect(|info| self.dead_letters.configure_consumer(info, contents.consumers_mut())),
             Command::DeleteConsumer(command) => command.apply(contents, ctx),
             Command::Pause(command) => command.apply(contents, ctx),
             Command::Reset(command) => command.apply(contents, ctx),
             Command::SetState(command) => command.apply(contents, ctx),
-            Command::EndBatch(command) => Ok(command.apply(&mut self.sourcing, contents, ctx)),
-            Command::Unpin(_) | Command::Follow(_) => return,
+            Command::EndBatch(command) => {
+                contents.set_loading(contents.loading().after_batch(), ctx.time_ns);
+                Ok(command.apply(&mut self.sourcing, contents, ctx))
+            }
+            Command::Unpin(_) | Command::EndPulls {} | Command::Follow(_) => return,
         };
         if process_id == self.env.setup().process_id {
             out.responses.push((request_id, response.map(|response| response.to_string())));
@@ -158,8 +186,14 @@ impl<B: BlockStorage> Stream<B> {
     fn update(&mut self, config: StreamConfig, out: &mut Effects) -> Value {
         let previous = self.env.replace_config(config);
         self.configure_parts();
+        // An import ends with the update that activates the stream.
+        self.contents.set_loading(Loading::Idle, self.env.time_ns());
         self.contents.reconfigure(&mut self.env.context(out));
         self.expire(out);
+        if !previous.allow_msg_schedules && self.env.config().allow_msg_schedules {
+            let (schedules, store) = self.contents.schedules_mut();
+            schedules.skip_missed(store, self.env.time_ns());
+        }
         if previous.retention != self.env.config().retention {
             self.contents.release_from(0, &mut self.env.context(out));
         }
@@ -171,4 +205,12 @@ impl<B: BlockStorage> Stream<B> {
     pub fn restore_messages(&self, entries: &[u8], out: &mut Effects) -> usize {
         propose_entries(entries, out)
     }
+}
+
+fn propose_command(text: &str, process_id: u64, request_id: u64, out: &mut Effects) {
+    push_record(&mut out.propose, RecordKind::Command, |body| {
+        body.extend_from_slice(&process_id.to_le_bytes());
+        body.extend_from_slice(&request_id.to_le_bytes());
+        body.extend_from_slice(text.as_bytes());
+    });
 }

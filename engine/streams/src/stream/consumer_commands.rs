@@ -3,10 +3,12 @@
 use serde::Deserialize;
 use serde_json::{json, Value};
 
-use crate::api::{ApiError, StreamContext};
+use super::Stream;
+use crate::api::{ApiError, Effects, StreamContext};
 use crate::consumer::{Consumer, ConsumerConfig, ConsumerContext, ConsumerState};
 use crate::encoding::times::{format_time, parse_time};
 use crate::error_codes::ErrorCode;
+use crate::formats::Format;
 use crate::retention::Contents;
 use crate::store::BlockStorage;
 
@@ -20,6 +22,13 @@ pub(super) struct CreateConsumer {
 }
 
 impl CreateConsumer {
+    /// Proposes the leader's state that must precede an update in the log.
+    pub(super) fn prepare(&self, contents: &mut Contents<impl BlockStorage>, ctx: &mut StreamContext<'_>) {
+        if let Some(consumer) = contents.consumers_mut().by_name(self.name.as_bytes()) {
+            consumer.prepare_update(&self.config, ctx);
+        }
+    }
+
     pub(super) fn apply(
         self,
         contents: &mut Contents<impl BlockStorage>,
@@ -32,14 +41,14 @@ impl CreateConsumer {
             .map(|consumer| (consumer.number, consumer.first_needed()));
         let number = match existing {
             Some((number, first)) => {
-                contents.consumers_mut().update(number, |consumer| consumer.update(config));
+                contents.consumers_mut().update(number, |consumer| consumer.update(config, ctx));
                 contents.release_from(first, ctx);
                 number
             }
             None => {
                 let number = contents.consumers_mut().next_number();
                 let created = if created.is_empty() { format_time(ctx.time_ns) } else { created };
-                let consumer = Consumer::new((number, name, created), config, contents.store_mut(), ctx.setup);
+                let consumer = Consumer::new((number, name, created), config, contents.store_mut(), ctx);
                 contents.consumers_mut().add(consumer);
                 contents.consumers_mut().set_consumer_leader(number, ctx.is_leader, ctx.setup, ctx.time_ns);
                 number
@@ -85,6 +94,9 @@ impl Pause {
         let consumer = contents.consumers_mut().by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let until_ns = parse_time(&self.pause_until).unwrap_or(i64::MIN);
         consumer.pause(until_ns, ctx.time_ns);
+        if ctx.format >= Format::V2 {
+            consumer.config.refresh_api_level();
+        }
         let (number, paused) = (consumer.number, consumer.is_paused(ctx.time_ns));
         contents.consumers_mut().wake(number);
         let until = format_time(until_ns);
@@ -104,6 +116,13 @@ pub(super) struct Reset {
 }
 
 impl Reset {
+    /// Proposes the unrecorded deliveries, which move the ack floor of a consumer without acks.
+    pub(super) fn prepare(&self, contents: &mut Contents<impl BlockStorage>, out: &mut Effects) {
+        if let Some(consumer) = contents.consumers_mut().by_name(self.name.as_bytes()) {
+            consumer.record_deliveries(out);
+        }
+    }
+
     pub(super) fn apply(
         &self,
         contents: &mut Contents<impl BlockStorage>,
@@ -120,7 +139,8 @@ impl Reset {
                 ByStartSequence => {}
                 ByStartTime => {
                     let start = parse_time(&consumer.config.opt_start_time).unwrap_or(i64::MIN);
-                    if contents.store_mut().seq_at(start).is_some_and(|first| self.seq < first) {
+                    let end = (ctx.format >= Format::V2).then_some(contents.store().totals().last_seq + 1);
+                    if contents.store_mut().seq_at(start).or(end).is_some_and(|first| self.seq < first) {
                         return reject("below start time");
                     }
                 }
@@ -152,10 +172,10 @@ impl SetState {
         ctx: &mut StreamContext<'_>,
     ) -> Result<Value, ApiError> {
         let (consumers, consumer_ctx) = contents.consumer_context(ctx.time_ns, ctx);
-        let ConsumerContext { store, now_ns, .. } = consumer_ctx;
+        let ConsumerContext { store, now_ns, format, .. } = consumer_ctx;
         let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let (number, first) = (consumer.number, consumer.first_needed());
-        consumers.update(number, |consumer| consumer.set_state(&self.state, store, now_ns));
+        consumers.update(number, |consumer| consumer.set_state(&self.state, store, now_ns, format));
         consumers.find_refiltered(store);
         contents.release_from(first, ctx);
         Ok(json!({}))
@@ -186,6 +206,13 @@ impl Unpin {
         let number = consumer.number;
         consumers.wake(number);
         Ok(json!({}))
+    }
+}
+
+impl<B: BlockStorage> Stream<B> {
+    /// Keeps the time left until each redelivery after the wall clock was stepped. Call before `set_leader(true)`.
+    pub fn shift_consumer_timers(&mut self, step_ns: i64) {
+        self.contents.consumers_mut().iter_mut().for_each(|consumer| consumer.shift_timers(step_ns));
     }
 }
 

@@ -3,7 +3,7 @@
 use super::Stream;
 use crate::api::Effects;
 use crate::entry::InboundMessage;
-use crate::query::direct_get;
+use crate::query::Freshness;
 use crate::store::BlockStorage;
 
 /// The kind of an inbound message, stored in the low four bits of its tag.
@@ -32,6 +32,8 @@ pub enum InboundKind {
     InboxGone = 9,
     /// A route cannot keep up with the deliveries (payload 1), or has caught up (0).
     Pause = 10,
+    /// Dead letters from another stream, or its receipt for them.
+    DeadLetter = 14,
 }
 
 impl InboundKind {
@@ -49,8 +51,9 @@ impl InboundKind {
             Self::Sourced,
             Self::InboxGone,
             Self::Pause,
+            Self::DeadLetter,
         ];
-        all.get((tag & 15) as usize).copied()
+        all.into_iter().find(|&kind| kind as u32 == tag & 15)
     }
 }
 
@@ -62,6 +65,8 @@ impl<B: BlockStorage> Stream<B> {
         }
         self.env.set_leader(is_leader);
         self.leader.reset();
+        self.resume_publishing(now_ns, out);
+        self.dead_letters.outbox_mut().reset_attempts();
         self.sourcing.detach_all();
         self.contents.set_leader(is_leader, self.env.setup(), now_ns);
     }
@@ -86,10 +91,11 @@ impl<B: BlockStorage> Stream<B> {
         let ctx = &mut self.env.context(out);
         let (consumers, mut consumer_ctx) = self.contents.consumer_context(now_ns, ctx);
         match kind {
-            InboundKind::DirectGet => direct_get(&message, self.contents.store_mut(), ctx),
+            InboundKind::DirectGet => _ = self.direct_get(&message, Freshness::Current, out),
             InboundKind::Interest => consumers.handle_interest(&message, is_leader, &mut consumer_ctx),
             InboundKind::Pause => self.leader.set_paused(message.payload == [1]),
             _ if !is_leader => {}
+            InboundKind::DeadLetter => self.dead_letters.receive(message.payload, ctx.out),
             InboundKind::Ack => consumers.handle_ack(&message, &mut consumer_ctx),
             InboundKind::Pull => consumers.handle_pull(&message, &mut consumer_ctx),
             InboundKind::FlowControl => consumers.handle_flow_control(&message, &mut consumer_ctx),
@@ -98,6 +104,17 @@ impl<B: BlockStorage> Stream<B> {
             InboundKind::Sourced => self.sourcing.receive(&message, now_ns, ctx),
             InboundKind::Publish | InboundKind::Packet => {}
         }
+    }
+
+    /// Handles an [`InboundKind::Sourced`] message while the node or the account has no space.
+    pub fn reject_sourced(
+        &mut self,
+        message: &InboundMessage<'_>,
+        error: &crate::api::ApiError,
+        now_ns: i64,
+        out: &mut Effects,
+    ) {
+        self.sourcing.reject(message, error, now_ns, &mut self.env.context(out));
     }
 
     /// Delivers available messages. Call once per iteration, after input is handled and entries are applied, unless the
@@ -126,6 +143,7 @@ impl<B: BlockStorage> Stream<B> {
             self.leader.propose_time(now_ns, out);
         }
         let ctx = &mut self.env.context(out);
+        self.dead_letters.outbox_mut().tick(now_ns, self.contents.store_mut(), ctx);
         let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
         consumers.tick(&mut ctx);
     }
@@ -138,8 +156,9 @@ impl<B: BlockStorage> Stream<B> {
         if self.contents.consumers().is_busy() && self.leader.may_deliver() {
             return Some(i64::MIN);
         }
-        let expiry = self.expiry_due_ns().unwrap_or(i64::MAX);
+        let expiry = self.expiry_due_ns().into_iter().chain(self.schedules_due_ns()).min().unwrap_or(i64::MAX);
         let retry = self.contents.store().write_error().map_or(i64::MAX, |_| self.leader.retry_due_ns());
+        let retry = retry.min(self.dead_letters.outbox().due_ns());
         Some(expiry.min(retry).min(self.contents.consumers().due_ns())).filter(|&due_ns| due_ns < i64::MAX)
     }
 

@@ -3,6 +3,7 @@
 use natsfleet_core::collections::hash::Rng;
 
 use crate::api::{ClockStep, Effects, StreamConfig, StreamContext, StreamSetup, CLOCK_STEP_NS};
+use crate::formats::Format;
 
 /// Owns the values that parts borrow through a [`StreamContext`].
 #[derive(Debug)]
@@ -10,19 +11,20 @@ pub(super) struct Environment {
     setup: StreamSetup,
     config: StreamConfig,
     time_ns: i64,
+    format: Format,
     is_leader: bool,
     rng: Rng,
 }
 
 impl Environment {
     pub(super) fn new(setup: StreamSetup, config: StreamConfig) -> Self {
-        Self { rng: Rng::new(setup.seed), setup, config, time_ns: i64::MIN, is_leader: false }
+        Self { rng: Rng::new(setup.seed), setup, config, time_ns: i64::MIN, format: Format::V1, is_leader: false }
     }
 
     #[inline]
     pub(super) fn context<'a>(&'a mut self, out: &'a mut Effects) -> StreamContext<'a> {
-        let Self { setup, config, time_ns, is_leader, rng } = self;
-        StreamContext { setup, config, time_ns: *time_ns, is_leader: *is_leader, rng, out }
+        let Self { setup, config, time_ns, format, is_leader, rng } = self;
+        StreamContext { setup, config, time_ns: *time_ns, format: *format, is_leader: *is_leader, rng, out }
     }
 
     #[inline]
@@ -47,6 +49,15 @@ impl Environment {
 
     pub(super) fn set_leader(&mut self, is_leader: bool) {
         self.is_leader = is_leader;
+    }
+
+    pub(super) fn format(&self) -> Format {
+        self.format
+    }
+
+    /// A stream never returns to an older format.
+    pub(super) fn raise_format(&mut self, format: Format) {
+        self.format = self.format.max(format);
     }
 
     pub(super) fn time_ns(&self) -> i64 {

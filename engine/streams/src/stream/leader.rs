@@ -9,6 +9,9 @@ const RETRY_NS: i64 = 500_000_000;
 /// Minimum interval between proposed time records.
 const TIME_RECORD_INTERVAL_NS: i64 = 250_000_000;
 
+/// Delay before scheduled messages that were not applied are proposed again.
+const FIRING_RETRY_NS: i64 = 1_000_000_000;
+
 /// The leader's pauses and rate limits. Not replicated.
 #[derive(Debug, Default)]
 pub(super) struct LeaderSchedule {
@@ -20,6 +23,8 @@ pub(super) struct LeaderSchedule {
     time_proposed_ns: i64,
     /// When failed block writes were last retried.
     last_retry_ns: i64,
+    /// When the scheduled messages that are not applied yet were proposed.
+    firing_since_ns: Option<i64>,
 }
 
 impl LeaderSchedule {
@@ -52,6 +57,20 @@ impl LeaderSchedule {
             self.last_retry_ns = now_ns;
         }
         is_due
+    }
+
+    /// Returns when to propose the message of a schedule that is due at `due_ns`.
+    pub(super) fn firing_due_ns(&self, due_ns: i64) -> i64 {
+        due_ns.max(self.firing_since_ns.map_or(0, |since_ns| since_ns + FIRING_RETRY_NS))
+    }
+
+    /// Returns whether the previous attempt is still outstanding.
+    pub(super) fn begin_firing(&mut self, now_ns: i64) -> bool {
+        self.firing_since_ns.replace(now_ns).is_some()
+    }
+
+    pub(super) fn end_firing(&mut self) {
+        self.firing_since_ns = None;
     }
 
     /// Returns when to propose the time record for an expiry at `expiry_ns`.

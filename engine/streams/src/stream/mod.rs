@@ -6,6 +6,7 @@
 //! The caller must:
 //! - Put publishes into an entry unchanged ([`crate::entry::EntryBuilder::push_publishes`]), pass other input to
 //!   [`Stream::handle_inbound`], and add [`Effects::propose`] to the next entry.
+//! - Put the records of [`Stream::prepare_publishes`] before the publishes, and propose [`Stream::due_schedules`].
 //! - Call `set_leader(true)` only after all entries of earlier terms are applied.
 //! - Apply each committed entry exactly once, in index order.
 //! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
@@ -20,19 +21,26 @@ mod dispatch;
 mod environment;
 mod leader;
 mod log_progress;
+mod publishing;
 mod queries;
 #[cfg(test)]
 mod tests;
+mod tracing;
 
 pub use crate::api::{
     decode_messages, Address, ApiError, Discard, Effects, OutgoingMessage, RepublishConfig, Retention, Storage,
     StreamConfig, StreamSetup, TransformConfig, CLOCK_STEP_NS,
 };
+pub use crate::dead_letters::has_dead_letters;
+pub use crate::publish::{BatchLimits, OpenBatches};
 pub use checkpoint::{OpenError, OpenReport};
 pub use digest::Digest;
 pub use dispatch::InboundKind;
+pub use publishing::DueSchedules;
 
+use crate::dead_letters::DeadLetters;
 use crate::entry::{push_record, RecordKind};
+use crate::formats::Format;
 use crate::publish::{Ingest, Publisher};
 use crate::retention::Contents;
 use crate::sourcing::Sourcing;
@@ -49,7 +57,9 @@ pub struct Stream<B: BlockStorage> {
     ingest: Ingest,
     publisher: Publisher,
     sourcing: Sourcing,
+    dead_letters: DeadLetters,
     log: LogProgress,
+    traces: tracing::PendingTraces,
     leader: LeaderSchedule,
 }
 
@@ -57,6 +67,11 @@ impl<B: BlockStorage> Stream<B> {
     /// The last entry that was applied.
     pub fn applied(&self) -> u64 {
         self.log.applied()
+    }
+
+    /// The newest format among the applied entries.
+    pub fn format(&self) -> Format {
+        self.env.format()
     }
 
     /// Returns a hash of the totals after each entry. It is equal on replicas that applied the same entries.

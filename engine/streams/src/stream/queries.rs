@@ -6,8 +6,9 @@ use serde_json::{json, Value};
 use super::Stream;
 use crate::api::{ApiError, Effects};
 use crate::backup::push_entries;
+use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
-use crate::query::{get_message, stream_info, with_read_check, GetRequest, InfoRequest};
+use crate::query::{direct_get, get_message, stream_info, with_read_check, Freshness, GetRequest, InfoRequest};
 use crate::store::BlockStorage;
 
 #[derive(Debug, Deserialize)]
@@ -20,7 +21,10 @@ enum Query {
     Names(NoArgs),
     States(NoArgs),
     #[serde(rename = "copies")]
-    Sources(NoArgs),
+    Sources {
+        #[serde(default)]
+        name: String,
+    },
 }
 
 #[derive(Debug, Deserialize)]
@@ -44,7 +48,7 @@ impl<B: BlockStorage> Stream<B> {
     /// | `consumers` | `{}` | `{"consumers": [consumer info]}` |
     /// | `states` | `{}` | `{"consumers": [{name, config, state}]}`, for a backup |
     /// | `names` | `{}` | `{"consumers": [names]}` |
-    /// | `copies` | `{}` | `{"copies": [{seq, identity, lag, active}]}`, for the mirror or each source |
+    /// | `copies` | `{name}` | `{"copies": [{key, config, seq, identity, lag, active, error}]}`, for each origin |
     ///
     /// Consumer info has three extra fields: `watch` (see [`super::InboundKind::Interest`]), `held_back` (why available
     /// messages are not being delivered) and `stuck_since` (delivery is not blocked but has stalled, which is a fault).
@@ -58,28 +62,52 @@ impl<B: BlockStorage> Stream<B> {
             Query::Message(request) => {
                 with_read_check(self.contents.store_mut(), |store| get_message(store, &request))??
             }
-            Query::Sources(_) => self.sourcing.info(now_ns),
+            Query::Sources { name } => self.sourcing.info(&name, now_ns),
             Query::States(_) => {
                 let all = self.contents.consumers_mut().iter_mut();
                 let states = all.map(
                     |consumer| json!({"name": consumer.name, "config": consumer.config, "state": consumer.state()}),
                 );
-                json!({"consumers": states.collect::<Vec<_>>()})
+                json!({"consumers": states.map(|state| self.dead_letters.outbox().extend_backup(state)).collect::<Vec<_>>()})
             }
             Query::Names(_) => json!({"consumers": self.contents.consumers().names().collect::<Vec<_>>()}),
             Query::Consumer(ConsumerName { name }) => {
                 let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
                 let consumer = consumers.by_name(name.as_bytes());
-                consumer.ok_or_else(|| ApiError::from(ErrorCode::ConsumerNotFound))?.info(&mut ctx)
+                let info = consumer.ok_or_else(|| ApiError::from(ErrorCode::ConsumerNotFound))?.info(&mut ctx);
+                self.dead_letters.outbox().extend_info(info)
             }
             Query::Consumers(_) => {
                 let names: Vec<String> = self.contents.consumers().names().map(str::to_string).collect();
                 let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
                 let infos = names.iter().filter_map(|name| Some(consumers.by_name(name.as_bytes())?.info(&mut ctx)));
-                json!({"consumers": infos.collect::<Vec<_>>()})
+                json!({"consumers": infos.map(|info| self.dead_letters.outbox().extend_info(info)).collect::<Vec<_>>()})
             }
         };
         Ok(response.to_string())
+    }
+
+    /// Answers a direct get from a replica of the given freshness, and returns the freshness of the answer.
+    ///
+    /// A follower that finds corrupt messages sends nothing and returns `None`, because other replicas have them.
+    pub fn direct_get(
+        &mut self,
+        request: &InboundMessage<'_>,
+        freshness: Freshness,
+        out: &mut Effects,
+    ) -> Option<Freshness> {
+        let start = out.outgoing.len();
+        let freshness = direct_get(request, freshness, self.contents.store_mut(), &mut self.env.context(out));
+        if !self.env.is_leader() && self.is_corrupt() {
+            out.outgoing.truncate(start);
+            return None;
+        }
+        Some(freshness)
+    }
+
+    /// Returns whether a replica without a leader may answer direct gets.
+    pub fn allows_stale_reads(&self) -> bool {
+        self.config().metadata.get("natsfleet.stale_reads").is_none_or(|value| value != "deny")
     }
 
     /// Returns the `info` fields needed for totals across streams, without reading any file.
@@ -95,6 +123,10 @@ impl<B: BlockStorage> Stream<B> {
 
     pub(super) fn info(&mut self, request: &InfoRequest) -> Value {
         let consumer_count = self.contents.consumers().visible_count();
-        stream_info(self.contents.store_mut(), self.env.config(), consumer_count, request)
+        let mut info = stream_info(self.contents.store_mut(), self.env.config(), consumer_count, request);
+        if let Some(first_seq) = info.pointer_mut("/state/first_seq").filter(|_| self.contents.was_purged()) {
+            *first_seq = self.contents.store().totals().first_seq.into();
+        }
+        self.dead_letters.outbox().extend_stream_info(info)
     }
 }

@@ -11,8 +11,10 @@ from msgspec import Struct
 
 from services.shared.cluster.routes.protocol import (
     SERVER_PROTOCOL,
+    TRACING_PROTOCOL,
     FieldReader,
     MalformedLineError,
+    identifies_requesters,
     json_object,
     render,
     render_connect,
@@ -47,6 +49,8 @@ class LocalGateway(Struct, frozen=True, kw_only=True):
     name: str
     auth_required: bool
     tls: bool = False
+    meta_domain: str | None = None
+    """The JetStream domain, if this server can be a member of a meta group that spans clusters."""
 
     @property
     def url(self) -> str:
@@ -62,10 +66,15 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     gateway: str = ""
     urls: tuple[str, ...] = ()
     headers: bool = False
+    traces: bool = False
+    identifies_requesters: bool = False
     interest_only: bool = False
     auth_required: bool = False
     command: int = 0
     account: bytes | None = None
+    throttles: bool = False
+    """The peer applies stream backpressure and carries internal traffic (natsfleet only)."""
+    meta_domain: str | None = None
 
 
 class GatewayConnect(Struct, frozen=True, kw_only=True):
@@ -92,10 +101,14 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
         gateway=reader.string("gateway"),
         urls=reader.strings("gateway_urls")[:URLS_MAX],
         headers=reader.boolean("headers"),
+        traces=reader.integer("proto") >= TRACING_PROTOCOL,
+        identifies_requesters=identifies_requesters(reader),
         interest_only=reader.boolean("gateway_iom"),
         auth_required=reader.boolean("auth_required"),
         command=reader.integer("gateway_cmd"),
         account=_payload(reader.string("gateway_cmd_payload")),
+        throttles=reader.boolean("throttles"),
+        meta_domain=reader.string("meta_domain") if reader.boolean("meta_member") else None,
     )
 
 
@@ -126,7 +139,9 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
             "gateway_url": local.url,
             "gateway_nrp": True,
             "gateway_iom": True,
+            "throttles": True,
         }
+        | ({} if local.meta_domain is None else {"meta_member": True, "meta_domain": local.meta_domain})
         | ({"tls_required": True} if local.tls else {}),
     )
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final, assert_never
 
 import trio
@@ -76,6 +76,8 @@ class GatewayService:
         self._log = log
         self._disconnected: dict[str, trio.Event] = {}
         self._handshakes = 0
+        self.on_change: Callable[[], None] = lambda: None
+        """Called after a connection is established or closed."""
 
     async def run(self, listener: socket.socket) -> None:
         """Accept inbound gateways and dial the configured ones until cancelled."""
@@ -123,6 +125,7 @@ class GatewayService:
         self._log.info(f"{prefix} - Gateway connection closed: {reason.text}")
         if connection.outbound and (disconnected := self._disconnected.pop(connection.name, None)) is not None:
             disconnected.set()
+        self.on_change()
         return True
 
     def log_prefix(self, cid: int) -> str:
@@ -263,6 +266,7 @@ class GatewayService:
         fd, layers = stream.detach(established.rest)
         self._transport.hand_over(fd, layers, connection)
         self._apply(actions)
+        self.on_change()
 
     async def _reject(self, stream: LayeredStream, failed: Failed, address: str) -> None:
         self._log.error(f"{address} - {failed.text}")

@@ -20,7 +20,7 @@ from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.host_port import is_ip_address
 from services.shared.config.urls.routes import parse_route_url
 from services.shared.engine.forwarding import ForwardingEngine
-from services.shared.engine.handover import Handover, TimeoutOverrides
+from services.shared.engine.handover import Handover, RemoteServer, TimeoutOverrides
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
 from services.shared.engine.rules import compile_permissions
@@ -163,6 +163,7 @@ class EngineRouteTransport:
             system=False,
             auth_timeout_ns=None,
             kind="route",
+            remote=RemoteServer(peer.info.server_name, peer.info.traces, peer.info.identifies_requesters),
             timeouts=self._timeouts,
             origins=peer.info.origins,
             peer_hash=self._hash(peer.info.server_id),

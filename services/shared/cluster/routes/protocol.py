@@ -9,9 +9,11 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from services.shared.telemetry.redaction import repr_without
+from services.shared.telemetry.release import PRODUCT
 
-SERVER_PROTOCOL: Final = 1
-"""Protocol 1 supports accounts and asynchronous INFO, but not cross-server message tracing."""
+ASYNC_INFO_PROTOCOL: Final = 1
+TRACING_PROTOCOL: Final = 3
+SERVER_PROTOCOL: Final = TRACING_PROTOCOL
 
 LINE_BYTES_MAX: Final = 64 << 10
 """Maximum length of INFO and CONNECT lines between servers."""
@@ -82,6 +84,8 @@ class RouteInfo(Struct, frozen=True, kw_only=True):
     account_request: str = ""
     gossip_mode: int = GOSSIP_DEFAULT
     supports_async_info: bool = True
+    traces: bool = False
+    identifies_requesters: bool = False
     throttles: bool = False
     is_legacy_jetstream: bool = False
     has_jetstream: bool = False
@@ -105,6 +109,11 @@ class RouteConnect(Struct, frozen=True, kw_only=True):
     gateway: str
 
     __repr__ = repr_without("password")
+
+
+def identifies_requesters(info: FieldReader) -> bool:
+    """Return whether a peer names the clients of JetStream API requests, as every natsfleet with tracing does."""
+    return info.string("go").startswith(PRODUCT) and info.integer("proto") >= TRACING_PROTOCOL
 
 
 def parse_info(text: bytes) -> RouteInfo:
@@ -133,7 +142,9 @@ def parse_info(text: bytes) -> RouteInfo:
         account=reader.string("route_account"),
         account_request=reader.string("route_acc_add_reqid"),
         gossip_mode=reader.integer("gossip_mode"),
-        supports_async_info=reader.integer("proto") >= SERVER_PROTOCOL,
+        supports_async_info=reader.integer("proto") >= ASYNC_INFO_PROTOCOL,
+        traces=reader.integer("proto") >= TRACING_PROTOCOL,
+        identifies_requesters=identifies_requesters(reader),
         throttles=reader.boolean("throttles"),
         is_legacy_jetstream=bool(reader.string("node_id")),
         has_jetstream=reader.boolean("keeps_streams") or reader.boolean("jetstream"),

@@ -1,6 +1,6 @@
 """Converts an account JWT to the `AccountOptions` also used for accounts in the config file.
 
-Auth callout, `trace`, `tiered_limits` and `cluster_traffic` other than `system` are rejected with ClaimsError. The
+Auth callout is rejected with ClaimsError. The
 account's `nbf` claim and its `imports`, `exports` and `wildcards` limits are accepted but not enforced.
 """
 
@@ -15,6 +15,8 @@ from services.shared.config.options.accounts import (
     AccountJetStream,
     AccountLimits,
     AccountOptions,
+    AccountTrace,
+    JetStreamTier,
     SigningKey,
 )
 from services.shared.config.options.imports_exports import (
@@ -33,7 +35,7 @@ from services.shared.identity.jwt_validation import Claims, get_claim, get_objec
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import UNLIMITED
 from services.shared.identity.user_limits import parse_permission_claims
-from services.shared.subjects.tokens import is_valid_subject
+from services.shared.subjects.tokens import has_wildcard, is_valid_subject
 from services.shared.subjects.transform import find_mapping_error, number_wildcards
 from services.shared.wire.quote import quote
 
@@ -64,7 +66,8 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
             max_payload_bytes=limit("payload"),
             max_leafnodes=limit("leaf"),
         ),
-        jetstream=_jetstream(limits),
+        trace=_trace(get_claim(nats, "trace", dict)),
+        jetstream=_tiered_jetstream(limits) or _jetstream(limits),
         mappings=tuple(_mappings(get_claim(nats, "mappings", dict))),
         stream_exports=tuple(export for export in exports if isinstance(export, StreamExport)),
         service_exports=tuple(export for export in exports if isinstance(export, ServiceExport)),
@@ -85,15 +88,22 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
     )
 
 
+def _trace(block: Mapping[str, Any]) -> AccountTrace | None:
+    if not block:
+        return None
+    destination, sampling = get_claim(block, "dest", str), get_claim(block, "sampling", int)
+    if not is_valid_subject(destination) or has_wildcard(destination):
+        raise ClaimsError(f"trace destination {destination!r} is not a valid publish subject")
+    if not 0 <= sampling <= 100:
+        raise ClaimsError(f"trace sampling {sampling} is not between 1 and 100")
+    return AccountTrace(destination=destination, sampling=sampling or 100)
+
+
 def _reject_unsupported(nats: Mapping[str, Any]) -> None:
     if get_claim(nats, "authorization", dict).get("auth_users"):
         raise ClaimsError("auth callout (authorization.auth_users) is not supported")
-    if nats.get("trace"):
-        raise ClaimsError("account trace destinations (trace) are not supported")
-    if get_claim(nats, "cluster_traffic", str) not in ("", "system"):
-        raise ClaimsError("cluster_traffic other than 'system' is not supported")
-    if get_claim(nats, "limits", dict).get("tiered_limits"):
-        raise ClaimsError("tiered_limits is not supported; use account-wide JetStream limits")
+    if (traffic := get_claim(nats, "cluster_traffic", str)) not in ("", "system", "owner"):
+        raise ClaimsError(f"unknown cluster traffic option: {quote(traffic)}")
 
 
 def _subject(block: Mapping[str, Any], name: str = "subject") -> str:
@@ -160,6 +170,19 @@ def _import(block: dict[str, Any]) -> Import:
         local = f"{to.removesuffix('.')}.{number_wildcards(subject)}"
     trace = get_claim(block, "allow_trace", bool)
     return StreamImport(account=account, subject=subject, to=local or subject, allow_trace=trace)
+
+
+def _tiered_jetstream(limits: Mapping[str, Any]) -> AccountJetStream | None:
+    """Return the limits by replica count, or None if no tier has storage."""
+    blocks = get_claim(limits, "tiered_limits", dict)
+    if blocks and _jetstream(limits) is not None:
+        raise ClaimsError("JetStream Limits and tiered JetStream Limits are mutually exclusive")
+    tiers = tuple(
+        JetStreamTier(replicas=replicas, limits=tier)
+        for replicas, name in enumerate(("R1", "R2", "R3", "R4", "R5"), start=1)
+        if (tier := _jetstream(get_claim(blocks, name, dict))) is not None
+    )
+    return AccountJetStream(tiers=tiers) if tiers else None
 
 
 def _jetstream(limits: Mapping[str, Any]) -> AccountJetStream | None:

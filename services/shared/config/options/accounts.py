@@ -39,6 +39,14 @@ class AccountJetStream(Struct, frozen=True, kw_only=True):
     memory_max_stream_bytes: int = -1
     file_max_stream_bytes: int = -1
     max_bytes_required: bool = False
+    tiers: tuple[JetStreamTier, ...] = ()
+
+
+class JetStreamTier(Struct, frozen=True, kw_only=True):
+    """The limits for an account's streams with one replica count. Tiers replace the account's own limits."""
+
+    replicas: int
+    limits: AccountJetStream
 
 
 class SigningKey(Struct, frozen=True, kw_only=True):
@@ -69,6 +77,13 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     complete: bool = True
 
 
+class AccountTrace(Struct, frozen=True, kw_only=True):
+    """Traces `sampling` percent of the messages that have a sampled `traceparent` header."""
+
+    destination: str
+    sampling: int = 100
+
+
 class AccountOptions(Struct, frozen=True, kw_only=True):
     """An account from the `accounts` block or from a JWT. A JWT account has `claims` and is named by its public key."""
 
@@ -82,4 +97,5 @@ class AccountOptions(Struct, frozen=True, kw_only=True):
     service_exports: tuple[ServiceExport, ...] = ()
     stream_imports: tuple[StreamImport, ...] = ()
     service_imports: tuple[ServiceImport, ...] = ()
+    trace: AccountTrace | None = None
     claims: AccountClaims | None = None

@@ -58,6 +58,8 @@ class RemoteOptions(Struct, frozen=True, kw_only=True):
     first_info_timeout_ns: int = SECOND
     dial_timeout_ns: int = SECOND
     disabled: bool = False
+    migrate_leaders_after_ns: int | None = None
+    """`jetstream_cluster_migrate`: stream leaders leave this node once the remote has been down for this long."""
     isolate: bool = False
     request_isolation: bool = False
     ignore_discovered_servers: bool = False

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from services.shared.config.options.authorization import AuthorizationOptions
+from services.shared.config.options.feature_flags import FeatureFlags
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
@@ -84,6 +85,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     role_link: RoleLinkOptions = RoleLinkOptions()
     client_token: str = ""
     """Like `authorization { token }`, which cannot be combined with a user of the system account."""
+    auto_finalize: bool = False
+    """Switch to the newest stored format as soon as all nodes can read it."""
     monitor_hub: bool = False
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
 
@@ -98,6 +101,9 @@ class Options(Struct, frozen=True, kw_only=True):
     client_advertise: str = ""
     server_name: str = ""
     server_tags: tuple[str, ...] = ()
+    feature_flags: FeatureFlags = FeatureFlags()
+    ignored_options: tuple[str, ...] = ()
+    """The warnings for tuning options that have no effect."""
     server_metadata: Mapping[str, str] = MappingProxyType({})
 
     log: LogOptions = LogOptions()

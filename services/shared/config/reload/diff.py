@@ -224,6 +224,9 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("JetStreamDomain", lambda options: options.js_domain.name),
     ("JetStreamExtHint", lambda options: options.js_domain.extension_hint),
     ("JsAccDefaultDomain", _default_domains),
+    ("FeatureFlags", lambda options: repr(options.feature_flags)),
+    ("JetStreamRequestQueueLimit", lambda options: str(_jetstream(options).request_queue_limit)),
+    ("JetStreamInfoQueueLimit", lambda options: str(_jetstream(options).info_queue_limit)),
     ("NoJetStreamStrict", lambda options: _format_bool(not _jetstream(options).strict)),
     ("SyncInterval", lambda options: format_go_duration(_jetstream(options).sync_interval_ns)),
     ("JetStreamCipher", lambda options: _CIPHERS[_jetstream(options).cipher]),
@@ -232,6 +235,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet routers", lambda options: str(options.fleet.routers)),
     ("fleet pending_bytes_max", lambda options: str(options.fleet.pending_bytes_max)),
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
+    ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),
     ("fleet data_dir", lambda options: options.fleet.data_dir),
 )
 

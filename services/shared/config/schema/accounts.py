@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from services.shared.config.errors import OptionError, Position
 from services.shared.config.nested_fields import Fields, apply_fields
-from services.shared.config.options.accounts import AccountJetStream, AccountLimits, AccountOptions
+from services.shared.config.options.accounts import AccountJetStream, AccountLimits, AccountOptions, AccountTrace
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.schema.authorization import parse_users, register_users, with_default_permissions
 from services.shared.config.schema.mappings import parse_mappings
@@ -24,7 +24,6 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field,
 )
-from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
 from services.shared.config.syntax.parser import ConfigMap, Value
 from services.shared.config.units import INT32_MAX
 from services.shared.identity.permissions import Permissions
@@ -89,18 +88,12 @@ def _check_name(name: str, *, at: Position) -> None:
 
 
 def _account(name: str, block: ConfigMap, context: SchemaContext) -> AccountOptions:
-    fields = read_block(block, _RULES, context, unknown=_unknown)
+    fields = read_block(block, _RULES, context, unknown=unknown_field)
     default = fields.pop("default_permissions", None)
     account = apply_fields(AccountOptions(name=name), fields)
     if isinstance(default, Permissions):
         account = replace(account, users=with_default_permissions(account.users, default))
     return account
-
-
-def _unknown(entry: Entry) -> None:
-    reject_unsupported("account", entry)
-    if not is_disabled("account", entry):
-        unknown_field(entry)
 
 
 def _nkey(entry: Entry) -> str:
@@ -144,6 +137,12 @@ def _jetstream(entry: Entry) -> AccountJetStream | None:
     return parse_account_jetstream(entry)
 
 
+def _trace(entry: Entry) -> AccountTrace | None:
+    from services.shared.config.schema.account_trace import parse_account_trace
+
+    return parse_account_trace(entry)
+
+
 def _exports(entry: Entry) -> Fields:
     from services.shared.config.schema.imports_exports import parse_exports
 
@@ -162,6 +161,7 @@ _RULES: Final = table(
     ("limits", "limits", _limits),
     ("jetstream", "jetstream", _jetstream),
     ("mappings maps", "mappings", parse_mappings),
+    ("msg_trace trace_dest", "trace", _trace),
     ("exports", "*", _exports),
     ("imports", "*", _imports),
     ("default_permissions", "default_permissions", parse_permissions),

@@ -93,6 +93,7 @@ _RULES: Final = table(
     ("engine_threads", "engine_threads", _engine_threads),
     ("data_dir", "data_dir", string),
     ("client_token", "client_token", _client_token),
+    ("auto_finalize", "auto_finalize", boolean),
     ("monitor_hub", "monitor_hub", boolean),
     ("role_link", "role_link", _role_link),
 )

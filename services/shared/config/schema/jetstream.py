@@ -9,12 +9,13 @@ from typing import Final
 
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.accounts import AccountJetStream
-from services.shared.config.options.jetstream import JetStreamLimits, JetStreamOptions
+from services.shared.config.options.jetstream import BatchLimits, JetStreamLimits, JetStreamOptions
 from services.shared.config.options.node import DomainOptions
 from services.shared.config.schema.rules import (
     Entry,
     boolean,
     duration,
+    format_value,
     go_type,
     integer,
     read_block,
@@ -22,11 +23,14 @@ from services.shared.config.schema.rules import (
     table,
     unknown_field,
 )
+from services.shared.config.schema.tuning import ignored
 from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
 from services.shared.wire.quote import quote
 
 _SWITCHES: Final = {"enabled": True, "enable": True, "disabled": False, "disable": False}
 _UNITS: Final = {unit: 1024**power for power, unit in enumerate("KMGT", start=1)}
+_AUTO_COMPACTED: Final = "the meta group's log is compacted automatically"
+_CONCURRENT_IO: Final = range(4, 8193)
 _ALWAYS: Final = "always"
 _CIPHERS: Final = {"chacha": "chachapoly", "chachapoly": "chachapoly", "aes": "aes"}
 
@@ -65,7 +69,7 @@ def parse_account_jetstream(entry: Entry) -> AccountJetStream | None:
     switch = _switch(entry, name="JetStream")
     if switch is not None:
         return AccountJetStream() if switch else None
-    fields = read_block(entry.value.data, _ACCOUNT_RULES, entry.context, unknown=_unknown_in_account)  # type: ignore[arg-type]
+    fields = read_block(entry.value.data, _ACCOUNT_RULES, entry.context)  # type: ignore[arg-type]
     return apply_fields(AccountJetStream(), fields)
 
 
@@ -92,12 +96,6 @@ def _unknown(entry: Entry) -> None:
         unknown_field(entry)
 
 
-def _unknown_in_account(entry: Entry) -> None:
-    reject_unsupported("account jetstream", entry)
-    if not is_disabled("account jetstream", entry):
-        unknown_field(entry)
-
-
 def _store_dir(entry: Entry) -> str:
     if entry.context.store_dir_seen:
         raise entry.error("Duplicate 'store_dir' configuration")
@@ -111,6 +109,13 @@ def _memory_size(entry: Entry) -> int:
 
 def _file_size(entry: Entry) -> int:
     return _size(entry, "max_file_store")
+
+
+def _catchup_size(entry: Entry) -> int:
+    size = _size(entry, "max_outstanding_catchup")
+    if size < 0:
+        raise entry.error("jetstream max catchup cannot be negative")
+    return min(size, (1 << 63) - 1)
 
 
 def _buffered_size(entry: Entry) -> int:
@@ -145,6 +150,34 @@ def _account_size(entry: Entry) -> int:
     raise entry.error(f"Expected a parseable size for {quote(entry.key)}, got {data}")
 
 
+def _request_queue_limit(entry: Entry) -> int:
+    return max(0, _account_size(entry)) or JetStreamOptions().request_queue_limit
+
+
+def _meta_compact(entry: Entry) -> int:
+    data = entry.value.data
+    size = _size(entry, "meta_compact_size") if entry.key.lower() == "meta_compact_size" else data
+    if type(size) is not int or size < 0:
+        raise entry.error(f"Expected an absolute size for {quote(entry.key)}, got {format_value(data)}")
+    return size
+
+
+def _concurrent_io(entry: Entry) -> int:
+    data = entry.value.data
+    if type(data) is not int or data not in _CONCURRENT_IO:
+        bounds = f"between {_CONCURRENT_IO[0]} and {_CONCURRENT_IO[-1]}"
+        raise entry.error(f"Expected an absolute size for {quote(entry.key)} {bounds}, got {format_value(data)}")
+    return data
+
+
+def _is_owner_traffic(entry: Entry) -> bool:
+    data = entry.value.data
+    if data not in ("", "system", "owner"):
+        choices = "'system' or 'owner'" if isinstance(data, str) else "either 'system' or 'owner'"
+        raise entry.error(f"Expected {choices} string value for {quote(entry.key)}, got {format_value(data)}")
+    return data == "owner"
+
+
 def _sync_interval(entry: Entry) -> int:
     if isinstance(entry.value.data, str) and entry.value.data.lower() == _ALWAYS:
         return 0
@@ -162,17 +195,18 @@ def _unique_tag(entry: Entry) -> str:
     return string(entry).strip().lower()
 
 
+def _batch_limits(entry: Entry) -> BatchLimits:
+    if not isinstance(entry.value.data, dict):
+        raise entry.error(f"Expected a map to define batch limits, got {go_type(entry.value.data)}")
+    return apply_fields(BatchLimits(), read_block(entry.value.data, _BATCH_RULES, entry.context, unknown=unknown_field))
+
+
 def _limits(entry: Entry) -> JetStreamLimits:
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"Expected a map to define JetStreamLimits, got {go_type(entry.value.data)}")
     return apply_fields(
-        JetStreamLimits(), read_block(entry.value.data, _LIMIT_RULES, entry.context, unknown=_unknown_limit)
+        JetStreamLimits(), read_block(entry.value.data, _LIMIT_RULES, entry.context, unknown=unknown_field)
     )
-
-
-def _unknown_limit(entry: Entry) -> None:
-    reject_unsupported("jetstream limits", entry)
-    unknown_field(entry)
 
 
 _RULES: Final = table(
@@ -185,22 +219,37 @@ _RULES: Final = table(
     ("strict", "strict", boolean),
     ("unique_tag", "unique_tag", _unique_tag),
     ("sync sync_interval", "sync_interval_ns", _sync_interval),
+    ("max_outstanding_catchup", "max_catchup_bytes", _catchup_size),
     ("max_buffered_size", "max_buffered_bytes", _buffered_size),
     ("max_buffered_msgs", "max_buffered_messages", _buffered_messages),
     ("key ek encryption_key", "encryption_key", string),
     ("prev_key prev_ek prev_encryption_key", "previous_encryption_key", string),
+    ("request_queue_limit", "request_queue_limit", _request_queue_limit),
+    ("info_queue_limit", "info_queue_limit", lambda entry: max(0, _account_size(entry))),
+    ("meta_compact meta_compact_size", "*", ignored(_meta_compact, _AUTO_COMPACTED)),
+    ("meta_compact_sync", "*", ignored(boolean, _AUTO_COMPACTED)),
+    ("max_concurrent_io", "*", ignored(_concurrent_io, "stream I/O runs on one thread")),
     ("cipher", "cipher", _cipher),
     ("limits", "limits", _limits),
 )
 _LIMIT_RULES: Final = table(
     ("max_ack_pending", "max_ack_pending", integer),
+    ("max_ha_assets", "max_ha_assets", integer),
     ("max_request_batch", "max_request_batch", integer),
+    ("batch", "batch", _batch_limits),
     ("duplicate_window", "duplicate_window_ns", duration),
     ("default_max_consumers", "default_max_consumers", integer),
+)
+_BATCH_RULES: Final = table(
+    ("max_inflight_per_stream", "max_inflight_per_stream", integer),
+    ("max_inflight_total", "max_inflight_total", integer),
+    ("max_msgs", "max_msgs", integer),
+    ("timeout", "timeout_ns", duration),
 )
 _ACCOUNT_RULES: Final = table(
     ("max_memory max_mem mem memory", "max_memory_bytes", _account_size),
     ("max_store max_file max_disk store disk", "max_file_bytes", _account_size),
+    ("cluster_traffic", "*", ignored(_is_owner_traffic, "all Raft groups share the system account's route")),
     ("max_streams streams", "max_streams", integer),
     ("max_consumers consumers", "max_consumers", integer),
     ("max_ack_pending", "max_ack_pending", integer),

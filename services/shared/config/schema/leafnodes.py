@@ -62,10 +62,6 @@ def _with_default_dial(remote: RemoteOptions, options: LeafnodesOptions) -> Remo
     return remote
 
 
-def _unknown_in_remote(entry: Entry) -> None:
-    _reject_unknown("remote", entry)
-
-
 def _unknown_in_proxy(entry: Entry) -> None:
     _reject_unknown("remote proxy", entry)
 
@@ -155,9 +151,7 @@ def _remote(element: Value, context: SchemaContext) -> RemoteOptions:
             f"Expected remote leafnode entry to be a map/struct, got {go_type(element.data)}", at=element.at
         )
     errors_before = context.diagnostics.error_count
-    remote = apply_fields(
-        RemoteOptions(dial_timeout_ns=0), read_block(element.data, _REMOTE_RULES, context, unknown=_unknown_in_remote)
-    )
+    remote = apply_fields(RemoteOptions(dial_timeout_ns=0), read_block(element.data, _REMOTE_RULES, context))
     if not remote.urls and context.diagnostics.error_count == errors_before:
         raise OptionError("leafnode remote has no urls", at=element.at)
     if remote.proxy.url and remote.tls is None:
@@ -176,6 +170,16 @@ def _check_tunnel(remote: RemoteOptions, *, at: Value) -> None:
                 "provided. When using proxy with TLS endpoints, ensure TLS is properly configured for the leafnode remote",
                 at=at.at,
             )
+
+
+def _migrate_delay(entry: Entry) -> int | None:
+    data = entry.value.data
+    if isinstance(data, bool):
+        return 0 if data else None
+    if not isinstance(data, dict):
+        raise entry.error(f"Expected boolean or map for jetstream_cluster_migrate, got {go_type(data)}")
+    fields = read_block(data, table(("leader_migrate_delay", "migrate_leaders_after_ns", duration)), entry.context)
+    return apply_fields(RemoteOptions(migrate_leaders_after_ns=0), fields).migrate_leaders_after_ns
 
 
 def _proxy(entry: Entry) -> RemoteProxyOptions:
@@ -310,6 +314,7 @@ _REMOTE_RULES: Final = table(
     ("no_randomize dont_randomize", "no_randomize", boolean),
     ("first_info_timeout", "first_info_timeout_ns", duration),
     ("dial_timeout", "dial_timeout_ns", duration),
+    ("jetstream_cluster_migrate js_cluster_migrate", "migrate_leaders_after_ns", _migrate_delay),
     ("disabled", "disabled", boolean),
     ("isolate_leafnode_interest isolate", "isolate", boolean),
     ("request_isolation", "request_isolation", boolean),

@@ -33,6 +33,7 @@ class SchemaContext:
         self.nkeys: set[str] = set()
         self.single_identity = ""  # "single user/pass" or "token", if the authorization block sets one.
         self.store_dir_seen = False
+        self.ignored_options: list[str] = []
 
 
 class Entry(NamedTuple):

@@ -30,6 +30,7 @@ from services.shared.config.schema.rules import (
     unknown_field,
     write_timeout,
 )
+from services.shared.config.schema.tuning import ignored, parse_feature_flags
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.syntax.parser import ConfigMap
 from services.shared.config.units import SECOND, DurationError, parse_duration_ns
@@ -56,8 +57,9 @@ def build_options(
     diagnostics = Diagnostics()
     if not config:
         diagnostics.warn_empty(file)
-    fields = read_block(config, _RULES, SchemaContext(diagnostics=diagnostics, read_file=read_file), unknown=_unknown)
-    options = apply_fields(base, fields)
+    context = SchemaContext(diagnostics=diagnostics, read_file=read_file)
+    fields = read_block(config, _RULES, context, unknown=_unknown)
+    options = apply_fields(base, fields | {"ignored_options": tuple(dict.fromkeys(context.ignored_options))})
     if options.operators.enabled:
         from services.shared.config.jwt.pushed_accounts import with_pushed_accounts
         from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
@@ -288,6 +290,8 @@ _RULES: Final = {
         ("https_port", "https_port", integer),
         ("http_base_path", "http_base_path", string),
         ("prof_port", "profiling_port", integer),
+        ("prof_block_rate", "*", ignored(integer, "there is no block profile")),
+        ("feature_flags", "feature_flags", parse_feature_flags),
         ("max_connections max_conn", "max_connections", _max_connections),
         ("max_subscriptions max_subs", "max_subscriptions", integer),
         ("max_sub_tokens max_subscription_tokens", "max_sub_tokens", _max_sub_tokens),

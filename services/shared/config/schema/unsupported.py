@@ -26,34 +26,9 @@ _TOP_LEVEL: Final = (
     ("mqtt", Unsupported("MQTT is not implemented")),
     ("default_sentinel", Unsupported("every client must present its own user JWT")),
     ("ocsp ocsp_cache", Unsupported(_OCSP, allow_disabled=True)),
-    ("prof_block_rate", Unsupported("block profiling is not implemented", allow_disabled=True)),
-    ("feature_flags", Unsupported("there are no feature flags")),
 )
-_TRACES: Final = "account trace destinations are not implemented"
-_ACCOUNT: Final = (("msg_trace trace_dest", Unsupported(_TRACES)),)
-_CATCHUP: Final = "replica catch-up is not rate limited"
-_META: Final = "the meta group log is compacted automatically"
-_QUEUES: Final = "JetStream API queues have a fixed size"
-_JETSTREAM: Final = (
-    ("tpm", Unsupported("TPM key storage is not implemented")),
-    ("max_outstanding_catchup", Unsupported(_CATCHUP)),
-    ("request_queue_limit info_queue_limit", Unsupported(_QUEUES)),
-    ("meta_compact meta_compact_size meta_compact_sync", Unsupported(_META, allow_disabled=True)),
-    ("max_concurrent_io", Unsupported("stream I/O runs on a single thread")),
-)
-_JETSTREAM_LIMITS: Final = (
-    ("max_ha_assets", Unsupported("the number of replicated streams is not limited", allow_disabled=True)),
-    ("batch", Unsupported("the limits of atomic batches are fixed")),
-)
-_TRAFFIC: Final = "JetStream cluster traffic always uses the system account"
-_ACCOUNT_JETSTREAM: Final = (("cluster_traffic", Unsupported(_TRAFFIC)),)
+_JETSTREAM: Final = (("tpm", Unsupported("TPM key storage is not implemented")),)
 _AUTHORIZATION: Final = (("auth_callout auth_hook", Unsupported("auth callout is not implemented")),)
-_REMOTE: Final = (
-    (
-        "jetstream_cluster_migrate js_cluster_migrate",
-        Unsupported("leader migration on leafnode disconnect is not implemented", allow_disabled=True),
-    ),
-)
 _REMOTE_PROXY: Final = (("tls", Unsupported("use a plain http proxy")),)
 _TLS: Final = (
     ("ocsp_peer", Unsupported(_OCSP, allow_disabled=True)),
@@ -64,13 +39,9 @@ UNSUPPORTED: Final = {
     block: {name: row for names, row in rows for name in names.split()}
     for block, rows in (
         ("top level", _TOP_LEVEL),
-        ("account", _ACCOUNT),
         ("jetstream", _JETSTREAM),
-        ("jetstream limits", _JETSTREAM_LIMITS),
-        ("account jetstream", _ACCOUNT_JETSTREAM),
         ("authorization", _AUTHORIZATION),
         ("tls", _TLS),
-        ("remote", _REMOTE),
         ("remote proxy", _REMOTE_PROXY),
     )
 }

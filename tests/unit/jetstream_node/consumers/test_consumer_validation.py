@@ -97,3 +97,24 @@ def test_deliver_subject_changes_only_when_unbound() -> None:
     with pytest.raises(ApiError) as raised:
         validate_update(old, new, bound=True)
     assert raised.value.err_code == 10013
+
+
+def test_server_limits_lower_defaults_but_never_raise_them() -> None:
+    config, limits = ConsumerConfig(ack_policy="all"), JetStreamLimits(max_ack_pending=5000, max_request_batch=7)
+    result = normalize_config(config, stream=StreamConfig(), limits=limits)
+    assert (result.max_ack_pending, result.max_batch) == (1000, 7)
+    with pytest.raises(ApiError, match="pedantic mode: max_request_batch"):
+        normalize_config(config, stream=StreamConfig(), limits=limits, pedantic=True)
+
+
+def test_interest_stream_needs_matching_replicas() -> None:
+    with pytest.raises(ApiError, match="replicas must match"):
+        make_config(stream={"retention": "interest", "num_replicas": 3}, num_replicas=1)
+
+
+def test_start_time_in_another_zone_is_no_update() -> None:
+    old, new = (
+        make_config(deliver_policy="by_start_time", opt_start_time=time)
+        for time in ("2020-01-01T00:00:00Z", "2020-01-01T01:00:00+01:00")
+    )
+    assert validate_update(old, new, bound=False) == old

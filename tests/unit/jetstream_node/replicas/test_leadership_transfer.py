@@ -66,7 +66,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
     assignment = StreamAssignment(
         account="A", group=GROUP, config=StreamConfig(name="S"), created="t", peers=(ME, OTHER, 3), version=5
     )
-    stream = SimpleNamespace(consumers={})
+    stream = SimpleNamespace(consumers={}, config=assignment.config)
     machine: Any = SimpleNamespace(by_group={GROUP: assignment})
     registry: Any = SimpleNamespace(by_group={GROUP: (SimpleNamespace(), stream)})
     lifecycle: Any = SimpleNamespace(

@@ -38,7 +38,7 @@ class Request(Verbatim, frozen=True):
         ("null", {}),
         ('{"name":null}', {}),
         ('{"NAME":"a","on":true,"count":-3}', {"name": "a", "on": True, "count": -3}),
-        ('{"inner":{"tags":["a"]},"many":[{"tags":[]},null]}', {"inner": {"tags": ["a"]}, "many": [{"tags": []}]}),
+        ('{"inner":{"tags":["a"]},"many":[{"tags":[]},null]}', {"inner": {"tags": ["a"]}, "many": [{"tags": []}, {}]}),
         ('{"mode":"NEW","at":"2026-01-01T00:00:00Z"}', {"mode": "new", "at": "2026-01-01T00:00:00Z"}),
         ('{"texts":{"a":"b"}}', {"texts": {"a": "b"}}),
     ],
@@ -50,7 +50,7 @@ def test_known_fields_are_decoded(body: str, expected: dict[str, object]) -> Non
 @pytest.mark.parametrize(
     ("body", "text"),
     [
-        ("", "unexpected EOF"),
+        ("[", "unexpected EOF"),
         ('{"name":"a', "unexpected EOF"),
         ('{"name":"a"', "unexpected EOF"),
         ('{"name":"a",}', "invalid character '}' looking for beginning of object key string at offset 13"),

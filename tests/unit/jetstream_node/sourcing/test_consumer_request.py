@@ -11,8 +11,10 @@ from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.sourcing.consumer_request import build_consumer_request, list_sources
+from services.jetstream_node.sourcing.consumer_request import build_consumer_request
 from services.jetstream_node.streams.registry import Stream
+from services.jetstream_node.streams.source_cycles import has_cycle
+from services.jetstream_node.streams.sources import keep_encoding, list_sources
 from services.jetstream_node.streams.subjects import short_hash
 from services.jetstream_node.streams.validation import normalize_config, validate_update
 from services.shared.config.options.jetstream import JetStreamLimits
@@ -101,3 +103,35 @@ def test_consumer_name_hashes_source_as_sent() -> None:
     expected = short_hash(json.dumps(["", "A", "S", source], separators=(",", ":")))
     assert make_request(supports_sourcing=True, mirror=source)[1]["name"] == f"JS_MIRROR_{expected}"
     assert make_config(mirror=source) == make_config(mirror=dict(sorted(source.items())))
+
+
+def test_update_keeps_the_stored_encoding_of_a_source() -> None:
+    stored = make_config(sources=[{"name": "O", "external": {"api": "x"}}]).sources
+    sent = make_config(sources=[{"external": {"deliver": "", "api": "x"}, "name": "O", "opt_start_seq": 0}]).sources
+    assert keep_encoding(sent, stored) == stored != sent
+
+
+@pytest.mark.parametrize(
+    ("sources", "is_cycle"),
+    [
+        ({"A": ["B"], "B": ["C"], "C": ["A"]}, True),
+        ({"A": ["B", "C"], "B": [], "C": ["B"]}, False),
+        ({"A": ["B B.*"], "B": ["A A.*"]}, False),
+        ({"A": ["B B.*", "C C.*"], "B": ["A A.*", "C C.*"], "C": ["A A.*", "B B.*"]}, False),
+        ({"A": ["B A.*"], "B": ["A A.*"]}, True),
+        ({"A": ["B"], "B": ["A A.*"]}, True),
+        ({"A": ["B *.x"], "B": ["A C.>"]}, True),
+        ({"A": ["B"], "B": ["C"], "C": ["B"]}, False),
+    ],
+)
+def test_cycle_through_a_stream(sources: dict[str, list[str]], is_cycle: bool) -> None:
+    """Each source is a name and an optional filter."""
+    configs = {
+        name: make_config(
+            name=name,
+            subjects=[f"{name}.*"],
+            sources=[dict(zip(("name", "filter_subject"), each.split(), strict=False)) for each in listed],
+        )
+        for name, listed in sources.items()
+    }
+    assert has_cycle(configs["A"], configs.get) == is_cycle

@@ -82,7 +82,8 @@ def test_sealing_makes_stream_immutable() -> None:
     assert [getattr(sealed, name) for name in names] == [0, "new", True, True]
 
 
-def test_unsupported_feature_is_rejected() -> None:
-    with pytest.raises(ApiError, match="is not supported yet") as raised:
-        make_config(allow_msg_schedules=True)
-    assert raised.value.err_code == 10052
+def test_schedules_enable_rollups_and_cannot_be_disabled() -> None:
+    config = make_config(allow_msg_schedules=True, deny_purge=True)
+    assert (config.allow_rollup_hdrs, config.deny_purge, config.metadata) == (True, False, {"_nats.req.level": "2"})
+    with pytest.raises(ApiError, match="message schedules can not be disabled"):
+        validate_update(config, make_config())

@@ -19,11 +19,9 @@ def test_short_hash_matches_nats_server() -> None:
 
 
 def test_stream_subscriptions() -> None:
-    assert list(iter_stream_subscriptions(ACCOUNT, STREAM, domain="")) == [
+    assert list(iter_stream_subscriptions(ACCOUNT, STREAM)) == [
         (3, "a", "", 32),
         (3, "b.>", "", 32),
-        (3, "$JS.API.DIRECT.GET.S", "_sys_", 36),
-        (3, "$JS.API.DIRECT.GET.S.>", "_sys_", 36),
     ]
 
 
@@ -37,6 +35,7 @@ def test_consumer_subscriptions() -> None:
         ("$JS.ACK.S.C.>", 33),
         ("$JS.ACK.hub.szMpdrwD.S.C.>", 33),
         ("$JS.FC.S.C.>", 35),
+        ("$JS.FC.hub.szMpdrwD.S.C.*", 35),
     ]
     no_ack = Consumer("N", from_json({}, ConsumerConfig), "t")
     assert [subject for _, subject, _, _ in iter_consumer_subscriptions(ACCOUNT, STREAM, no_ack, domain="")] == [

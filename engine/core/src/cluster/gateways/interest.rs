@@ -9,6 +9,7 @@ use crate::cluster::gateways::Gateways;
 use crate::cluster::interest::{interest_key, split_interest, InterestRef};
 use crate::collections::hash::BytesMap;
 use crate::connections::Connections;
+use crate::protocol::ConnKind;
 use crate::subjects::reserved::THROTTLE_QUEUE;
 
 const START: u8 = b'2';
@@ -24,10 +25,11 @@ impl Gateways {
         (account_id, subject, queue): InterestRef<'_>,
         added: bool,
     ) {
-        if !conns.settings().gateways || queue == Some(THROTTLE_QUEUE) {
+        if !conns.settings().gateways {
             return;
         }
-        let Some(account) = accounts.get(account_id).filter(|a| !a.subject_scope(subject).is_internal()) else {
+        let Some(account) = accounts.get(account_id).filter(|a| a.subject_scope(subject).includes(ConnKind::GatewayIn))
+        else {
             return;
         };
         let Some(counts) = self.interest.get_mut(account_id as usize) else { return };
@@ -45,7 +47,11 @@ impl Gateways {
         if (count == 0 || before == 0) && !account.name.is_empty() {
             let mut line = Vec::new();
             push_interest(&mut line, &account.name, subject, queue, count > 0);
-            self.send_to_inbound_gateways(conns, &line);
+            for &slot in &self.inbound {
+                if is_natsfleet(conns, slot) || !is_extension(account, subject, queue) {
+                    conns.send(slot, &line);
+                }
+            }
         }
     }
 
@@ -63,24 +69,19 @@ impl Gateways {
         }
     }
 
-    fn send_to_inbound_gateways(&self, conns: &mut Connections, line: &[u8]) {
-        for &slot in &self.inbound {
-            conns.send(slot, line);
-        }
-    }
-
     /// Sends all interest to an inbound gateway: queue groups first, then plain interest by account.
     pub(super) fn send_gateway_interest(&self, conns: &mut Connections, accounts: &Accounts, slot: u32) {
+        let natsfleet = is_natsfleet(conns, slot);
         let mut batch = Vec::new();
         for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
             for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
-                if queue.is_some() {
+                if queue.is_some() && (natsfleet || !is_extension(account, subject, queue)) {
                     push_interest(&mut batch, &account.name, subject, queue, true);
                 }
             }
         }
         for (account, counts) in accounts.iter().zip(&self.interest).filter(|(account, _)| !account.name.is_empty()) {
-            push_account(&mut batch, &self.info, account, counts);
+            push_account(&mut batch, &self.info, account, counts, natsfleet);
         }
         if !batch.is_empty() {
             conns.send(slot, &batch);
@@ -93,17 +94,28 @@ impl Gateways {
             return;
         };
         let Some(counts) = self.interest.get(account_id as usize) else { return };
-        let mut batch = Vec::new();
-        push_account(&mut batch, &self.info, account, counts);
-        self.send_to_inbound_gateways(conns, &batch);
+        for &slot in &self.inbound {
+            let mut batch = Vec::new();
+            push_account(&mut batch, &self.info, account, counts, is_natsfleet(conns, slot));
+            conns.send(slot, &batch);
+        }
     }
 }
 
+fn is_natsfleet(conns: &Connections, slot: u32) -> bool {
+    conns.get(slot).is_some_and(|conn| conn.admission.natsfleet)
+}
+
+/// Whether only natsfleet gateways receive this interest.
+fn is_extension(account: &Account, subject: &[u8], queue: Option<&[u8]>) -> bool {
+    queue == Some(THROTTLE_QUEUE) || account.subject_scope(subject).is_internal()
+}
+
 /// Encodes an account's plain interest between the start and complete commands.
-fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &BytesMap<u32>) {
+fn push_account(out: &mut Vec<u8>, info: &[u8], account: &Account, counts: &BytesMap<u32>, natsfleet: bool) {
     push_command(out, info, START, &account.name);
     for (subject, queue) in counts.keys().map(|key| split_interest(key)) {
-        if queue.is_none() {
+        if queue.is_none() && (natsfleet || !is_extension(account, subject, queue)) {
             push_interest(out, &account.name, subject, None, true);
         }
     }

@@ -5,6 +5,7 @@ use crate::cluster::gateways::Gateways;
 use crate::cluster::routes::Routes;
 use crate::connections::{Connections, Subscriptions};
 use crate::protocol::{ConnKind, GatewayReply, Message, GATEWAY_REPLY_PREFIX, RECENT_NS, REPLY_AT, SERVER_AT};
+use crate::role_link::supercluster::is_stream_request;
 use crate::subjects::reserved::may_be_stream_output;
 
 impl Gateways {
@@ -22,11 +23,15 @@ impl Gateways {
             return &[];
         }
         let Some(account) = accounts.get(message.account) else { return &[] };
+        if account.subject_scope(message.reply).is_internal() {
+            return &[];
+        }
         let since_ns = message.now_ns.saturating_sub(RECENT_NS);
         // Interest in service replies is created by the first request, so always treat it as recent.
         let mut recent = message.reply.starts_with(b"_R_.");
         // The inbox of a mirror or source is also always treated as recent.
         recent |= message.from_kind == ConnKind::JetStream && !message.is_stream_output;
+        recent |= is_stream_request(message.subject);
         if !recent && account.newest_sub_ns > since_ns {
             account.sublist.for_each_match(message.reply, |found| {
                 let mut subs = found.iter().filter_map(|&sub| subs.get(sub));

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use crate::engine::Engine;
-use crate::imports::push_request_info;
+use crate::imports::{push_batch_reply, push_request_info};
 use crate::imports::{
     request_info_json, sample_request, with_request_info, Imports, LatencySample, Outcome, PendingResponse,
     RequestInfo, ResponseId, ResponseType, ServiceImportSpec,
 };
 use crate::monitoring::Responder;
 use crate::protocol::client::Publish;
-use crate::protocol::trace_headers::{set_header, DESTINATION, DISABLED};
+use crate::protocol::trace_headers::{with_destination, with_trace_disabled, DISABLED};
 use crate::protocol::{push_tail, ConnKind, Message};
 use crate::routing::report_latency;
 use crate::subjects::reserved::{is_delivery, may_be_stream_output};
@@ -22,12 +22,21 @@ use crate::subjects::reserved::{is_delivery, may_be_stream_output};
 /// Lifetime of the reply subject of a response that itself expects a reply.
 const RESPONSE_REPLY_TTL_NS: u64 = 120_000_000_000;
 
+/// How long other servers can send trace events back through an import.
+const TRACE_RETURN_TTL_NS: u64 = 30_000_000_000;
+
+/// A reply subject in the exporting account that leads to the trace destination in the importing one.
+struct TraceReturn {
+    id: ResponseId,
+    outer_destination: Box<[u8]>,
+}
+
 /// The original requester, as described in `Nats-Request-Info`.
-#[derive(Clone, Copy)]
-struct Requester {
-    account: u32,
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Requester {
+    pub account: u32,
     /// Include the client's details.
-    share_client: bool,
+    pub share_client: bool,
     /// Include the server ID.
     share_server: bool,
 }
@@ -99,18 +108,31 @@ impl Engine {
         };
         let mut line = Vec::new();
         self.push_request_info(message.from, imports, requester, via, &mut line);
+        push_batch_reply(
+            &mut line,
+            message.reply,
+            message.body.get(..message.header_bytes.unwrap_or(0)).unwrap_or(&[]),
+        );
         let mut body = Vec::new();
         let mut header_bytes = with_request_info(message.header_bytes.unwrap_or(0), message.body, &line, &mut body);
+        let trace_return = self.open_trace_return(message, &service.spec);
         if traced {
             // The trace destination belongs to the requester's account; other servers must not publish to it in the
             // exporter's.
-            header_bytes = disable_trace(&mut body, header_bytes);
+            let destination = self.tracing.as_ref().map_or(DISABLED, |tracing| &tracing.destination);
+            header_bytes = redirect_trace(&mut body, header_bytes, destination);
         }
         if trace_only {
-            let imported_message =
-                AccountMessage { account: exporter, subject: &remote, reply: &[], header_bytes: None, body: &body };
+            let imported_message = AccountMessage {
+                account: exporter,
+                subject: &remote,
+                reply: &[],
+                header_bytes: Some(header_bytes),
+                body: &body,
+            };
             let delivered = self.deliver_in_account(message, &imported_message, Some((requester, message.account)));
             self.services.leave();
+            self.close_trace_return(trace_return);
             return delivered;
         }
         let sample = self.start_latency_sample(message, &service.spec, &line);
@@ -139,6 +161,7 @@ impl Engine {
         };
         let delivered = self.deliver_in_account(message, &imported_message, Some((requester, message.account)));
         self.services.leave();
+        self.close_trace_return(trace_return);
         self.tracing = hidden.or(self.tracing.take());
         if let (0, Some((id, _))) = (delivered, open) {
             let closed = self.services.close(id);
@@ -147,6 +170,30 @@ impl Engine {
             }
         }
         delivered
+    }
+
+    /// If the trace continues into the exporting account, gives it a destination there.
+    fn open_trace_return(&mut self, message: &Message<'_>, import: &ServiceImportSpec) -> Option<TraceReturn> {
+        let response = PendingResponse {
+            reply: self.tracing.as_ref()?.destination.clone(),
+            responder_account: import.exporter,
+            account: message.account,
+            response_type: ResponseType::Streamed,
+            threshold_ns: TRACE_RETURN_TTL_NS,
+            import: Some(import.clone()),
+            sample: None,
+        };
+        let (id, subject) = self.open_response(response, message.now_ns);
+        Some(TraceReturn { id, outer_destination: std::mem::replace(&mut self.tracing.as_mut()?.destination, subject) })
+    }
+
+    /// Restores the trace destination. The reply subject stays open if another server may use it.
+    fn close_trace_return(&mut self, opened: Option<TraceReturn>) {
+        let Some((opened, tracing)) = opened.zip(self.tracing.as_mut()) else { return };
+        tracing.destination = opened.outer_destination;
+        if !tracing.is_handed_on() {
+            self.services.close(opened.id);
+        }
     }
 
     /// Starts a latency sample if the request is selected for tracking. `line` is its `Nats-Request-Info` header.
@@ -179,11 +226,15 @@ impl Engine {
         if message.reply.is_empty() || is_delivery(message.reply) {
             return None;
         }
-        let opened = self.services.open(response, message.now_ns);
+        Some(self.open_response(response, message.now_ns))
+    }
+
+    fn open_response(&mut self, response: PendingResponse, now_ns: u64) -> (ResponseId, Box<[u8]>) {
+        let opened = self.services.open(response, now_ns);
         while let Some((account, prefix)) = self.services.take_new_prefix() {
             self.advertise_service_replies(account, &prefix);
         }
-        Some(opened)
+        opened
     }
 
     fn push_request_info(
@@ -235,7 +286,9 @@ impl Engine {
             ..*message
         };
         let matched = self.match_subject(to.account, to.subject);
+        self.imported_by = requester.map(|(requester, _)| requester);
         let (mut delivered, has_services) = self.deliver(&inner, matched);
+        self.imported_by = None;
         if self.services.is_reply(to.account, to.subject) {
             delivered += self.forward_service_response(&inner);
         } else if has_services {
@@ -269,7 +322,12 @@ impl Engine {
         let mut delivered = 0;
         self.services.begin();
         if !trace_only && self.services.enter() {
-            delivered = self.deliver_to_requester(message);
+            delivered = match tracing {
+                Some(_) => message.with_headers(&with_trace_disabled(message.parts().0), |message| {
+                    self.deliver_to_requester(message)
+                }),
+                None => self.deliver_to_requester(message),
+            };
             self.services.leave();
         }
         self.tracing = tracing;
@@ -322,15 +380,12 @@ impl Engine {
     }
 }
 
-/// Rewrites the headers to disable tracing. Returns the new header length.
-fn disable_trace(body: &mut Vec<u8>, header_bytes: usize) -> usize {
+/// Replaces the trace destination. Returns the new header length.
+fn redirect_trace(body: &mut Vec<u8>, header_bytes: usize, destination: &[u8]) -> usize {
     let (block, payload) = body.split_at(header_bytes.min(body.len()));
-    let mut ended = Vec::with_capacity(body.len() + 32);
-    set_header(block, DESTINATION, DISABLED, &mut ended);
-    let length = ended.len();
-    ended.extend_from_slice(payload);
-    *body = ended;
-    length
+    let block = with_destination(block, destination);
+    *body = [&block, payload].concat();
+    block.len()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Local delivery and queue member selection. A frame consists of the prefix precomputed in the match result and the
 //! tail taken directly from the input.
 
+mod annotated;
 mod remote;
 
 use crate::cluster::Leafnodes;
@@ -10,9 +11,10 @@ use crate::connections::{
     push_without_header, traced_body, traced_line, Conn, Connections, Output, Sub, Subscriptions, LINK_PENDING_MAX,
     YIELD_BYTES,
 };
-use crate::imports::without_request_info;
+use crate::imports::headers_for_stream;
 use crate::monitoring::{Direction, Event, EventQueue};
 use crate::protocol::errors::CloseReason;
+use crate::protocol::requester_header::without_requester;
 use crate::protocol::{lists_queue, ConnKind, Message, ReplyMap};
 use crate::role_link::stream_input::Record;
 use crate::role_link::{JetStreamLink, RouterLink};
@@ -36,6 +38,8 @@ pub(crate) struct Dispatcher<'a> {
     line: &'a mut Vec<u8>,
     leafnodes: &'a Leafnodes,
     tracing: &'a mut Option<Box<MessageTrace>>,
+    /// The client of a JetStream API request.
+    requester: Option<&'a [u8]>,
     outcome: FanOut,
 }
 
@@ -62,8 +66,14 @@ impl<'a> Dispatcher<'a> {
             line,
             leafnodes,
             tracing,
+            requester: None,
             outcome: FanOut::default(),
         }
+    }
+
+    #[inline]
+    pub(crate) fn on_behalf_of(self, requester: Option<&'a [u8]>) -> Self {
+        Self { requester, ..self }
     }
 
     /// Delivers `local` to local subscribers and `message` to other servers.
@@ -76,9 +86,6 @@ impl<'a> Dispatcher<'a> {
         rng: &mut Rng,
     ) -> FanOut {
         self.outcome.throttled = matched.throttled;
-        if let Some(tracing) = self.tracing {
-            tracing.enter(message.account, message.subject);
-        }
         let mut delivered = 0;
         for target in &matched.plain {
             delivered += u64::from(self.deliver(local, matched, target));
@@ -99,7 +106,11 @@ impl<'a> Dispatcher<'a> {
             let plain = interested && is_hop_allowed(message.from_kind, peer.kind, message.is_service_reply());
             if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
                 let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
-                delivered += u64::from(self.forward(message, matched.peer_prefix(peer), peer, queues));
+                let prefix = matched.peer_prefix(peer);
+                delivered += u64::from(match self.tracing.is_some() || self.requester.is_some() {
+                    true => self.forward_annotated(message, prefix, peer, queues),
+                    false => self.forward(message, prefix, peer, queues),
+                });
             }
         }
         self.output.flush_if_over_budget();
@@ -147,11 +158,12 @@ impl<'a> Dispatcher<'a> {
     fn deliver(&mut self, message: &Message<'_>, matched: &MatchResult, target: &Target) -> bool {
         let Some(conn) = self.conns.get_mut(target.conn) else { return false };
         if conn.closing.is_some() || (target.conn == message.from && !message.echo) {
-            return false;
+            let reason = if conn.closing.is_some() { annotated::CLIENT_CLOSED } else { annotated::NO_ECHO };
+            return self.skip(message, matched, target, reason);
         }
         let Some((sub, exhausted)) = self.subs.for_delivery(target.sub) else { return false };
         if sub.filtered && is_denied(conn, sub, delivered_subject(matched, target, sub)) {
-            return false;
+            return self.skip(message, matched, target, annotated::SUBSCRIPTION_DENIES);
         }
         let delivery = ConsumerDelivery::from_message(message);
         let filters = sub.filtered || conn.filters_deliveries;
@@ -162,8 +174,8 @@ impl<'a> Dispatcher<'a> {
             return false;
         }
         if let Some(tracing) = &mut *self.tracing {
-            tracing.record_egress(conn.admission.cid, sub, message.subject, delivered_subject(matched, target, sub));
-            if tracing.trace_only {
+            tracing.record_egress(conn, sub, message.subject, delivered_subject(matched, target, sub), "");
+            if tracing.trace_only && conn.kind != ConnKind::Streams {
                 return true;
             }
         }
@@ -272,9 +284,16 @@ impl<'a> Dispatcher<'a> {
         if let Some(tag) = u32::try_from(tag).ok().filter(|_| is_streams) {
             let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
             // Streams do not store the `Nats-Request-Info` header added by a service import.
-            let stripped = without_request_info(headers);
+            let stripped = headers_for_stream(reply, headers);
             let headers = stripped.as_deref().unwrap_or(headers);
-            self.router.enqueue(sub.account, &Record { tag, subject, reply, headers, payload });
+            let anonymous = if matched.audited { without_requester(headers) } else { None };
+            let record = Record { tag, subject, reply, headers: anonymous.as_deref().unwrap_or(headers), payload };
+            return match self.tracing {
+                Some(_) => self.enqueue_traced(sub.account, &record),
+                None => self.router.enqueue(sub.account, &record),
+            };
+        }
+        if self.tracing.as_ref().is_some_and(|tracing| tracing.trace_only) {
             return;
         }
         self.events.push(Event::Deliver {
@@ -351,6 +370,15 @@ impl<'a> RemoteCandidates<'a> {
                 conn.map_or(0, |conn| conn.rtt_ns)
             };
             return self.members().map(|(peer, _)| peer).min_by_key(rtt);
+        }
+        // Every replica answers direct gets, and the local one saves a round trip over a route.
+        let is_local_replica = |&(peer, _): &(u32, u32)| {
+            self.matched.peers.get(peer as usize).is_some_and(|peer| peer.kind == ConnKind::JetStream)
+        };
+        if *self.queue.name == *b"_sys_" {
+            if let Some((peer, _)) = self.members().find(is_local_replica) {
+                return Some(peer);
+            }
         }
         let is_queue_only =
             |&(peer, _): &(u32, u32)| self.matched.peers.get(peer as usize).is_some_and(|peer| !peer.plain);

@@ -25,9 +25,6 @@ impl Dispatcher<'_> {
         if !can_forward(conn, message, peer, prefix) {
             return false;
         }
-        if self.tracing.as_ref().is_some_and(|tracing| tracing.trace_only) {
-            return true;
-        }
         let is_link = conn.kind.is_role_link();
         if is_link && conn.pending() > LINK_PENDING_MAX {
             let reason = "a message because the role is not reading";
@@ -125,8 +122,8 @@ impl Dispatcher<'_> {
         if pending > YIELD_BYTES.min(pending_max / 2) {
             let old = conn.backlog_pending + conn.in_flight;
             self.output.flush_if(pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2));
-            let is_slow_route =
-                pending > ROUTE_BACKLOG_BYTES && matches!(conn.kind, ConnKind::Route | ConnKind::Sibling);
+            let is_slow_route = pending > ROUTE_BACKLOG_BYTES
+                && (matches!(conn.kind, ConnKind::Route | ConnKind::Sibling) || conn.admission.natsfleet);
             if is_slow_route && message.from_kind == ConnKind::JetStream && is_delivery(message.reply) {
                 self.jetstream.record_slow_route(peer.conn);
             }

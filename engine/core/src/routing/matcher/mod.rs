@@ -7,6 +7,7 @@ use crate::accounts::Accounts;
 use crate::cluster::{Gateways, Leafnodes, Routes};
 use crate::connections::{Connections, Sub, Subscriptions};
 use crate::protocol::ConnKind;
+use crate::role_link::supercluster::{confine_to_meta_group, shares_meta_group};
 use crate::role_link::watches::Destination;
 use crate::subjects::reserved::{is_jetstream_subscription, SubjectScope, CLUSTER_PREFIX};
 use crate::subjects::sublist::{MatchResult, QueueGroup, Target};
@@ -41,13 +42,15 @@ impl<'a> Matcher<'a> {
 }
 
 impl Matcher<'_> {
-    /// Whether JetStream in this cluster subscribes to the subject.
+    /// Whether JetStream in this cluster, or in another of its meta group, subscribes to the subject.
     fn is_for_own_cluster(&self, account_id: u32, subject: &[u8]) -> bool {
         let Some(account) = self.accounts.get(account_id) else { return false };
         let is_jetstream = |sub: &Sub| {
             let conn =
                 self.conns.get(sub.conn).filter(|_| sub.origin.is_none() && is_jetstream_subscription(&sub.subject));
-            conn.is_some_and(|conn| conn.kind == ConnKind::JetStream || conn.admission.jetstream)
+            conn.is_some_and(|conn| {
+                conn.kind == ConnKind::JetStream || conn.admission.jetstream || shares_meta_group(self.conns, sub.conn)
+            })
         };
         let mut found = false;
         account.sublist.for_each_match(subject, |subs| {
@@ -144,11 +147,7 @@ impl Matcher<'_> {
             self.add_optimistic_gateways(account_id, subject, matched);
             // Another cluster may have a stream of the same name.
             if subject.starts_with(JETSTREAM_PREFIX) && self.is_for_own_cluster(account_id, subject) {
-                matched
-                    .peers
-                    .iter_mut()
-                    .filter(|peer| peer.kind == ConnKind::GatewayOut)
-                    .for_each(|peer| peer.plain = false);
+                confine_to_meta_group(self.conns, matched);
             }
         }
         if let Some(account) = self.accounts.get(account_id).filter(|_| is_public) {

@@ -91,6 +91,8 @@ pub struct MatchResult {
     pub distinct_conns: bool,
     /// Restricts the messages that may be delivered on this subject.
     pub scope: SubjectScope,
+    /// The subject is a JetStream API request whose client is identified.
+    pub audited: bool,
     /// A stream that stores this subject is backlogged, so publishers must be throttled.
     pub throttled: bool,
 }

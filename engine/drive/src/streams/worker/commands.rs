@@ -1,7 +1,9 @@
 //! Dispatches control plane commands to the parts of the worker.
 
 use natsfleet_streams::error_codes::ErrorCode;
+use natsfleet_streams::formats::Format;
 use natsfleet_streams::raft::Role;
+use natsfleet_streams::stream::BatchLimits;
 use natsfleet_streams::stream::{ApiError, OpenError, StreamSetup};
 use serde::Deserialize;
 use serde_json::{json, Value};
@@ -20,6 +22,9 @@ enum Operation {
     Assign { group: u32, nodes: Vec<u32> },
     SetRemoved { nodes: Vec<u32> },
     SetMetaId { meta_id: u64 },
+    SetFormat { version: u8 },
+    SetBatchLimits { limits: BatchLimits },
+    SetCatchUpLimit { max_bytes: usize },
     Rescue { group: u32, quorum: usize, for_ns: u64 },
     Quarantine { group: u32, reason: String },
     LeaveMeta {},
@@ -35,6 +40,7 @@ impl StreamWorker {
                 self.open_stream(setup, &config, &placement, request_id)
             }
             Command::RemoveStream { group, request_id } => {
+                self.direct_gets.remove(&mut self.replicas, group);
                 self.lifecycle.remove(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, request_id);
                 self.checkpoints.reclaim_soon();
                 self.scrubber.restart(&self.replicas, group);
@@ -124,6 +130,11 @@ impl StreamWorker {
             Operation::Assign { group, nodes } => self.raft.assign(group, &nodes),
             Operation::SetRemoved { nodes } => self.raft.set_removed(&nodes),
             Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),
+            Operation::SetFormat { version } => {
+                self.proposer.set_format(Format::from_version(version).unwrap_or(Format::NEWEST))
+            }
+            Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
+            Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
             Operation::Rescue { group, quorum, for_ns } => self.raft.rescue(group, quorum, now_ns + for_ns),
             Operation::Quarantine { group, reason } => {
                 self.lifecycle.retire(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, &reason)?
@@ -136,7 +147,15 @@ impl StreamWorker {
                     .map(|(group, replica)| (group.to_string(), replica.stream().counters()))
                     .collect());
             }
-            Operation::Status {} => return Ok(status::node(&mut self.raft, &self.replicas, &self.meta, now_ns)),
+            Operation::Status {} => {
+                return Ok(status::node(
+                    &mut self.raft,
+                    &self.replicas,
+                    &self.meta,
+                    self.direct_gets.counters(),
+                    now_ns,
+                ))
+            }
             Operation::Inspect {} => return Ok(status::unhealthy(&self.raft, &self.replicas, now_ns)),
         }
         Ok(json!({}))

@@ -68,6 +68,7 @@ impl StreamWorker {
                 self.replicas.recycle_buffer(data);
             }
         }
+        self.direct_gets.report_readable(&self.raft, &self.replicas, &mut ready.readable_changed);
         for (group, role) in ready.roles.drain(..) {
             self.handle_role_change(group, role);
         }

@@ -10,15 +10,18 @@ mod commands;
 mod commit;
 #[cfg(test)]
 mod tests;
+mod tracing;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use natsfleet_core::role_link::stream_input;
+use natsfleet_core::role_link::trace::TRACED_PUBLISH;
+use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
-use natsfleet_streams::stream::{ApiError, InboundKind};
+use natsfleet_streams::stream::{has_dead_letters, ApiError, InboundKind};
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
@@ -26,6 +29,7 @@ use crate::exchange::Exchange;
 use crate::maintenance::checkpoints::Checkpoints;
 use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::scrub::Scrubber;
+use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::proposer::Proposer;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
@@ -55,6 +59,7 @@ pub(super) struct StreamWorker {
     peers: Peers,
     replicas: Replicas,
     proposer: Proposer,
+    direct_gets: DirectGets,
     lifecycle: Lifecycle,
     meta: MetaGroup,
     snapshots: SnapshotTransfers,
@@ -117,6 +122,7 @@ impl StreamWorker {
             ready: Ready::default(),
             replicas: Replicas::new(clock, Arc::clone(&events)),
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
+            direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
             meta: MetaGroup::new(has_meta_group, clock, Arc::clone(&events)),
             snapshots: SnapshotTransfers::new(dirs, clock, Arc::clone(&events)),
@@ -179,10 +185,14 @@ impl StreamWorker {
         for command in inbox.commands {
             self.execute(command);
         }
-        self.replicas.tick();
+        self.tick_streams();
         // Deliver committed messages without waiting for the next fsync.
         self.replicas.deliver(self.exchange.is_congested());
+        self.direct_gets.advance(&mut self.raft, &mut self.replicas);
         self.commit();
+        if self.state != State::Halted {
+            self.direct_gets.advance(&mut self.raft, &mut self.replicas);
+        }
         self.replicas.deliver(self.exchange.is_congested());
         self.replicas.flush_outgoing(&self.exchange);
     }
@@ -196,7 +206,8 @@ impl StreamWorker {
             .replicas
             .next_due()
             .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
-        let deadlines = self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns());
+        let deadlines =
+            self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
         let deadlines =
             deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(self.clock.elapsed_ns())));
         deadline.into_iter().chain(deadlines).min()
@@ -206,7 +217,12 @@ impl StreamWorker {
         for (tag, batch) in stream_input::runs(messages) {
             let group = tag >> stream_input::KIND_BITS;
             match InboundKind::from_tag(tag) {
+                _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
                 Some(InboundKind::Publish) => self.publish(group, batch),
+                Some(InboundKind::DeadLetter) => self.receive_dead_letters(group, batch),
+                Some(InboundKind::DirectGet) => {
+                    self.direct_gets.receive(&mut self.raft, &mut self.replicas, group, batch)
+                }
                 Some(InboundKind::Packet) => {
                     let now_ns = self.clock.elapsed_ns();
                     for record in stream_input::records(batch) {
@@ -216,11 +232,7 @@ impl StreamWorker {
                         }
                     }
                 }
-                // The source sees the gap and asks for these messages again.
-                Some(InboundKind::Sourced)
-                    if self
-                        .check_publish(group, batch.len() as u64)
-                        .is_some_and(|error| error.is(ErrorCode::StoreFailed)) => {}
+                Some(InboundKind::Sourced) => self.receive_sourced(tag, batch),
                 Some(kind) => self.replicas.handle_inbound(kind, tag, batch),
                 None => {}
             }
@@ -231,9 +243,36 @@ impl StreamWorker {
         if let Some(rejection) = self.check_publish(group, batch.len() as u64) {
             return self.replicas.reject_publishes(group, batch, &rejection);
         }
-        let is_entry_full = self.replicas.publish(group, batch);
+        let is_entry_full = self.replicas.publish(group, batch, self.proposer.format());
         if is_entry_full {
             self.proposer.propose(&mut self.raft, &mut self.replicas, group);
+        }
+    }
+
+    /// Runs the stream timers. Scheduled messages wait while their stream would reject a publish.
+    fn tick_streams(&mut self) {
+        for (group, due) in self.replicas.tick() {
+            let rejection = self.check_publish(group, due.records.len() as u64);
+            self.replicas.update(group, |stream, effects| match rejection {
+                None => effects.propose.extend(due.records),
+                Some(_) if due.is_retry => {}
+                Some(ApiError { description, .. }) => self
+                    .events
+                    .warn(format!("the schedules of stream {} are delayed: {description}", stream.setup().name)),
+            });
+        }
+    }
+
+    /// Dead letters need the same space and quota as publishes. Receipts need none.
+    fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
+        let now_ns = self.clock.wall_ns();
+        for stream_input::Record { payload, .. } in stream_input::records(batch) {
+            let rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
+            let message = InboundMessage { payload, ..InboundMessage::default() };
+            self.replicas.update(group, |stream, out| match rejection.flatten() {
+                Some(error) => stream.reject_dead_letters(payload, &error, out),
+                None => stream.handle_inbound(InboundKind::DeadLetter, message, now_ns, out),
+            });
         }
     }
 
@@ -254,8 +293,8 @@ impl StreamWorker {
         // The remaining WAL space is reserved for acks and for operations that free space.
         let space_error = self.raft.space_error().filter(|_| !replica.is_in_memory()).map(ToString::to_string);
         let fault = replica.stream().write_error().map(ToString::to_string).or(space_error);
-        let rejection =
-            self.replicas.quotas().check(replica.stream().setup().account, replica.stream().config().storage, bytes);
+        let (account, config) = (replica.stream().setup().account, replica.stream().config());
+        let rejection = self.replicas.quotas().check(account, config.num_replicas, config.storage, bytes);
         if rejection.is_some() || replica.is_in_memory() {
             return rejection;
         }
@@ -267,6 +306,23 @@ impl StreamWorker {
         fault
             .or_else(|| (!has_space || lacks_quorum).then(|| DISK_FULL.into()))
             .map(|reason| ApiError::new(ErrorCode::StoreFailed, reason))
+    }
+
+    /// Passes deliveries to a mirror or source, as far as there is space for them.
+    fn receive_sourced(&mut self, tag: u32, batch: &[u8]) {
+        let group = tag >> stream_input::KIND_BITS;
+        let Some(error) = self.check_publish(group, batch.len() as u64) else {
+            return self.replicas.handle_inbound(InboundKind::Sourced, tag, batch);
+        };
+        // The origin sends the same batch again, so rejecting all of it would leave the rest of a quota unused.
+        let next_record = |&at: &usize| Some(at + 4 + u32::from_le_bytes(*batch.get(at..)?.first_chunk()?) as usize);
+        let ends: Vec<usize> = std::iter::successors(Some(0), next_record).collect();
+        let is_quota = !error.is(ErrorCode::StoreFailed);
+        let end =
+            ends.into_iter().rfind(|&end| is_quota && self.check_publish(group, end as u64).is_none()).unwrap_or(0);
+        let (admitted, rejected) = batch.split_at(end);
+        self.replicas.handle_inbound(InboundKind::Sourced, tag, admitted);
+        self.replicas.reject_sourced(group, rejected, &error);
     }
 
     /// Returns when `run_maintenance` next has work.
@@ -298,10 +354,16 @@ impl StreamWorker {
     }
 
     fn close(&mut self) {
+        self.direct_gets.close(&mut self.replicas);
         self.replicas.cancel_pull_requests();
         self.replicas.flush_outgoing(&self.exchange);
         let logged = self.replicas.iter().filter(|(_, replica)| !replica.is_in_memory());
         let group_ids: Vec<u32> = logged.map(|(group, _)| group).collect();
+        // Record the latest deliveries, so that they are not repeated after the restart.
+        for &group in &group_ids {
+            self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
+        }
+        self.commit();
         for group in group_ids {
             self.checkpoints.checkpoint_fully(&mut self.raft, &mut self.replicas, group);
         }

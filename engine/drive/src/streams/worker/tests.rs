@@ -2,6 +2,9 @@
 //!
 //! It also advances the clock, so a slow disk or a busy machine cannot cause an election or a timeout.
 
+mod catch_up;
+mod direct_gets;
+
 use std::fs;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -46,6 +49,7 @@ struct Member {
 #[derive(Debug, PartialEq, Eq)]
 struct Sent {
     reply: String,
+    headers: String,
     payload: String,
 }
 
@@ -53,6 +57,8 @@ struct Cluster {
     directory: PathBuf,
     members: Vec<Member>,
     sent: Vec<Sent>,
+    /// Size of the last step's packets.
+    packet_bytes: usize,
     wall_ns: &'static AtomicU64,
 }
 
@@ -73,7 +79,7 @@ impl Cluster {
         let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
         let directory = std::env::temp_dir().join(format!("nodes-{}-{number}", std::process::id()));
         let wall_ns = Box::leak(Box::new(AtomicU64::new(START_NS)));
-        let mut cluster = Self { wall_ns, directory, members: Vec::new(), sent: Vec::new() };
+        let mut cluster = Self { wall_ns, directory, members: Vec::new(), sent: Vec::new(), packet_bytes: 0 };
         for _ in 0..count {
             cluster.members.push(Member {
                 worker: None,
@@ -160,12 +166,17 @@ impl Cluster {
                         Some(_) => {}
                         None => {
                             let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-                            self.sent.push(Sent { reply: text(message.reply), payload: text(message.payload) });
+                            self.sent.push(Sent {
+                                reply: text(message.reply),
+                                headers: text(message.headers),
+                                payload: text(message.payload),
+                            });
                         }
                     }
                 }
             }
         }
+        self.packet_bytes = packets.iter().map(|(_, _, payload)| payload.len()).sum();
         for (node, reply, payload) in packets {
             let member = self.member(node);
             if member.worker.is_some() && !member.is_partitioned {

@@ -79,3 +79,27 @@ fn fast_batch_is_acked_periodically() {
     assert_eq!(gap[1], r#"{"stream":"S","seq":5,"batch":"b","count":1}"#);
     assert_eq!(harness.stored().len(), 5);
 }
+
+#[test]
+fn new_leader_repeats_the_last_fast_ack() {
+    let mut harness = Harness::new(json!({"allow_batched": true}));
+    ["2.fail.1.0", "2.fail.2.1", "2.fail.3.1"].into_iter().for_each(|part| drop(send(&mut harness, part)));
+    harness.reopen_from_checkpoint();
+    assert_eq!(harness.sent()[0].3, r#"{"type":"ack","seq":2,"msgs":2}"#);
+    assert_eq!(send(&mut harness, "2.fail.4.3"), [r#"{"stream":"S","seq":3,"batch":"b","count":3}"#]);
+}
+
+#[test]
+fn counters_add_up_within_a_batch() {
+    let mut harness = Harness::new(json!({"allow_atomic": true, "allow_msg_counter": true}));
+    let sources = r#"Nats-Counter-Sources: {"T":{"a.1":"2"}}"#;
+    harness.publish_with("a.1", &["Nats-Incr: 2", sources], "");
+    harness.publish_with("a.1", &["Nats-Incr: 3", "Nats-Batch-Id: b", "Nats-Batch-Sequence: 1"], "");
+    harness.publish_with(
+        "a.1",
+        &["Nats-Incr: 4", "Nats-Batch-Id: b", "Nats-Batch-Sequence: 2", "Nats-Batch-Commit: 1"],
+        "",
+    );
+    assert_eq!(harness.stored()[2].1, r#"{"val":"9"}"#);
+    assert!(harness.headers(3).contains(sources));
+}

@@ -8,6 +8,7 @@ use serde_json::{json, Value};
 use super::{config, setup, Harness, Message};
 use crate::encoding::binary::Reader;
 use crate::entry::InboundMessage;
+use crate::formats::Format;
 use crate::store::MemoryBlocks;
 use crate::stream::{decode_messages, ApiError, Effects, InboundKind, Stream};
 
@@ -547,4 +548,112 @@ fn committed_state(stream: &Stream<MemoryBlocks>) -> Vec<u8> {
     stream.contents.consumers().save(&mut out);
     assert!(Reader(&out).u32().is_some());
     out
+}
+
+impl Harness {
+    /// Replaces the leader with a replica that has applied the log and was restarted from its checkpoint.
+    fn fail_over_through_checkpoint(&mut self, format: Format) {
+        self.run();
+        let open = |blocks| Stream::open(setup(), self.stream.config().clone(), blocks).unwrap().0;
+        let mut follower = open(MemoryBlocks::default());
+        for (index, entry) in (1..).zip(&self.log) {
+            follower.apply(index, &[&[format as u8], &entry[1..]].concat(), &mut Effects::default());
+        }
+        follower.checkpoint().unwrap();
+        self.stream = open(follower.into_blocks());
+        self.stream.set_leader(true, self.now_ns, &mut self.out);
+    }
+
+    fn available_after(&mut self, seconds: i64) -> String {
+        self.advance(seconds * SECOND);
+        payloads(&self.fetch(r#"{"batch":9,"no_wait":true}"#))
+    }
+}
+
+#[test]
+fn new_leader_continues_ack_wait_progress_and_nak_delay() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill(3);
+    harness.consumer(json!({"max_deliver": 2}));
+    let sent = harness.fetch("3");
+    harness.ack(&sent[2], "-NAK 10m");
+    harness.run();
+    harness.advance(20 * SECOND);
+    harness.ack(&sent[1], "+WPI");
+    harness.fail_over_through_checkpoint(Format::V2);
+    assert_eq!([9, 1, 19, 1, 549, 1].map(|seconds| harness.available_after(seconds)), ["", "1", "", "2", "", "3"]);
+}
+
+#[test]
+fn format_1_replicates_no_timers_and_clamps_the_start() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill(1);
+    harness.consumer(json!({}));
+    let late = json!({"deliver_policy": "by_start_sequence", "opt_start_seq": 9});
+    harness.command(json!({"create_consumer": {"name": "late", "config": late}})).unwrap();
+    let sent = harness.fetch("1");
+    harness.advance(SECOND);
+    harness.fail_over_through_checkpoint(Format::V1);
+    assert_eq!(harness.query(json!({"consumer": {"name": "late"}}))["delivered"]["stream_seq"], 1);
+    harness.ack(&sent[0], "-NAK 10m");
+    assert!(harness.out.propose.is_empty());
+    assert_eq!([599, 1].map(|seconds| harness.available_after(seconds)), ["", "1"]);
+}
+
+#[test]
+fn nak_delay_survives_backup() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill(2);
+    harness.consumer(json!({"max_deliver": 2}));
+    let sent = harness.fetch("2");
+    harness.ack(&sent[1], "-NAK 10m");
+    let state = harness.query(json!({"states": {}}))["consumers"][0]["state"].take();
+    harness.command(json!({"set_state": {"name": "c", "state": state}})).unwrap();
+    assert_eq!([0, 599, 1].map(|seconds| harness.available_after(seconds)), ["1", "", "2"]);
+}
+
+#[test]
+fn updated_ack_wait_applies_to_pending_messages() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill(1);
+    harness.consumer(json!({}));
+    harness.fetch("1");
+    harness.consumer(json!({"ack_wait": 5 * SECOND}));
+    assert_eq!([4, 1].map(|seconds| harness.available_after(seconds)), ["", "1"]);
+}
+
+#[test]
+fn removal_of_pending_message_resumes_delivery() {
+    for removal in [json!({"delete_message": {"seq": 1}}), json!({"purge": {"seq": 2}})] {
+        let mut harness = Harness::new(json!({}));
+        harness.fill(2);
+        harness.consumer(json!({"max_ack_pending": 1}));
+        assert_eq!(payloads(&harness.fetch("2")), "1");
+        harness.command(removal).unwrap();
+        assert_eq!(payloads(&harness.sent()), "2");
+    }
+}
+
+#[test]
+fn replicas_agree_on_messages_skipped_before_filter_change() {
+    let mut harness = Harness::new(json!({}));
+    harness.fill(2);
+    harness.consumer(json!({"filter_subject": "a.1"}));
+    assert_eq!(harness.available_after(0), "1");
+    harness.consumer(json!({}));
+    harness.fail_over_through_checkpoint(Format::V2);
+    assert_eq!(harness.counts(), [0, 1, 0, 0]);
+}
+
+#[test]
+fn delivery_during_filter_change_does_not_stay_pending_after_removal() {
+    let mut harness = Harness::new(json!({"retention": "interest"}));
+    harness.consumer(json!({}));
+    harness.fill(1);
+    harness.pull("inbox", "1"); // served after the update is proposed and before it is applied
+    harness.consumer(json!({"filter_subject": "a.0"}));
+    harness.advance(SECOND);
+    assert_eq!(harness.counts(), [1, 0, 0, 0]);
+    harness.fail_over_through_checkpoint(Format::V2);
+    assert_eq!(harness.counts(), [1, 0, 0, 0]);
 }

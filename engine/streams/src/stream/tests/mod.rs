@@ -2,7 +2,10 @@
 
 mod batches;
 mod consumers;
+mod dead_letters;
+mod publish_formats;
 mod retention;
+mod schedules;
 mod sourcing;
 
 use proptest::prelude::*;
@@ -61,6 +64,7 @@ impl Harness {
     fn run(&mut self) {
         loop {
             self.stream.tick(self.now_ns, &mut self.out);
+            self.out.propose.extend(self.stream.due_schedules(self.now_ns).into_iter().flat_map(|due| due.records));
             self.stream.deliver(self.now_ns, &mut self.out);
             if self.out.propose.is_empty() {
                 if self.stream.next_due_ns() != Some(i64::MIN) {
@@ -114,6 +118,7 @@ impl Harness {
         }
         .write(&mut run);
         let mut entry = EntryBuilder::new(self.now_ns);
+        entry.push_records(&self.stream.prepare_publishes(&run, BatchLimits::default(), OpenBatches::default()));
         entry.push_publishes(&run);
         let before = self.out.outgoing.len();
         self.commit(entry);

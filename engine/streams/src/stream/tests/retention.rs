@@ -38,10 +38,15 @@ struct Run {
     last: u64,
     consumers: BTreeMap<String, ModelConsumer>,
     consumed: BTreeSet<u64>,
+    /// By consumer, the last sequence when a pull ran out of messages. A new filter starts after it.
+    scanned_to: BTreeMap<String, u64>,
 }
 
 impl Run {
-    fn upsert_consumer(&mut self, name: &str, consumer: ModelConsumer) {
+    fn upsert_consumer(&mut self, name: &str, mut consumer: ModelConsumer) {
+        if self.consumers.get(name).is_some_and(|old| old.filter != consumer.filter) {
+            consumer.delivered_to = consumer.delivered_to.max(self.scanned_to.remove(name).unwrap_or(0));
+        }
         let config = json!({
             "ack_policy": consumer.policy, "filter_subject": consumer.filter, "max_deliver": consumer.max_deliver,
             "ack_wait": ACK_WAIT_NS, "max_waiting": 4,
@@ -53,10 +58,15 @@ impl Run {
     fn pull(&mut self, name: &str) {
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.S.{name}");
         self.harness.inject(InboundKind::Pull, &subject, "inbox", br#"{"batch":2,"no_wait":true}"#);
+        if self.take_deliveries() == 1 {
+            self.scanned_to.insert(name.into(), self.last);
+        }
     }
 
-    fn take_deliveries(&mut self) {
+    fn take_deliveries(&mut self) -> usize {
+        let mut count = 0;
         for (_, reply, _, payload) in self.harness.sent().into_iter().filter(|sent| sent.1.starts_with("$JS.ACK")) {
+            count += 1;
             let name = reply.split('.').nth(3).unwrap();
             let consumer = self.consumers.get_mut(name).unwrap();
             let seq = payload.parse().unwrap();
@@ -67,6 +77,7 @@ impl Run {
                 _ => drop(consumer.unacked.insert(seq, reply.split('@').next().unwrap().into())),
             }
         }
+        count
     }
 
     fn acknowledge(&mut self, name: &str, index: usize, form: &str) {
@@ -81,6 +92,7 @@ impl Run {
         let Some(consumer) = self.consumers.get_mut(name) else { return };
         self.harness.command(json!({"reset": {"name": name, "seq": to}})).unwrap();
         (consumer.delivered_to, consumer.unacked) = (to - 1, BTreeMap::new());
+        self.scanned_to.remove(name);
     }
 
     fn empty_stream(&self) -> Stream<MemoryBlocks> {
@@ -88,6 +100,7 @@ impl Run {
     }
 
     fn restart(&mut self) {
+        self.scanned_to.clear();
         self.harness.stream.checkpoint().unwrap();
         let empty = self.empty_stream();
         let blocks = std::mem::replace(&mut self.harness.stream, empty).into_blocks();
@@ -132,6 +145,7 @@ impl Run {
             14..=17 => self.acknowledge(&name, pick(2), ["+ACK", "+TERM"][pick(2)]),
             18 | 19 => self.harness.advance(ACK_WAIT_NS),
             20 if self.consumers.remove(&name).is_some() => {
+                self.scanned_to.remove(&name);
                 drop(self.harness.command(json!({"delete_consumer": {"name": name}})))
             }
             21 => self.reset(&name, pick(self.last as u32 + 1) as u64 + 1),
@@ -145,7 +159,7 @@ impl Run {
         let Self { messages, consumers, consumed, retention, .. } = self;
         messages.retain(|seq, subject| match *retention {
             "interest" => consumers.values().any(|consumer| consumer.needs(*seq, subject)),
-            "workqueue" => !consumed.contains(seq),
+            "workqueue" => !consumed.remove(seq) || consumers.values().any(|consumer| consumer.needs(*seq, subject)),
             _ => true,
         });
         consumers.values_mut().for_each(|consumer| consumer.unacked.retain(|seq, _| messages.contains_key(seq)));
@@ -164,6 +178,7 @@ fn retention_matches_model() {
             last: 0,
             consumers: BTreeMap::new(),
             consumed: BTreeSet::new(),
+            scanned_to: BTreeMap::new(),
         };
         for step in 0..120 {
             run.step(&mut rng);

@@ -1,9 +1,36 @@
 //! Mirrors and sources.
 
-use serde_json::json;
+use serde_json::{json, Value};
 
 use super::Harness;
+use crate::entry::{EntryBuilder, InboundMessage};
+use crate::formats::Format;
 use crate::stream::InboundKind;
+
+fn info(harness: &mut Harness) -> Value {
+    harness.query(json!({"copies": {}}))["copies"][0].take()
+}
+
+fn attach(harness: &mut Harness) {
+    let key = info(harness)["key"].take();
+    let follow = json!({"key": key, "deliver": "$JS.M.x", "identity": "i", "label": "O", "takes_acks": true});
+    harness.command(json!({"follow": follow})).unwrap();
+}
+
+fn receive(harness: &mut Harness, reply: &str, headers: &str, payload: &str) {
+    let [reply, headers, payload] = [reply, headers, payload].map(str::as_bytes);
+    let message = InboundMessage { tag: 0, subject: b"$JS.M.x", reply, headers, payload };
+    harness.stream.handle_inbound(InboundKind::Sourced, message, harness.now_ns, &mut harness.out);
+}
+
+/// Delivers a message without committing it.
+fn deliver(harness: &mut Harness, seq: u64, headers: &str, payload: &str) {
+    receive(harness, &format!("$JS.ACK.O.h.1.{seq}.{seq}.{seq}.0@s"), headers, payload);
+}
+
+fn request_flow_control(harness: &mut Harness) {
+    receive(harness, "$JS.FC.O.h.1234", "NATS/1.0 100 FlowControl Request\r\n\r\n", "");
+}
 
 fn send(harness: &mut Harness, seq: u64, consumer_seq: u64, payload: &str) {
     let reply = format!("$JS.ACK.O.h.1.{seq}.{consumer_seq}.{}.0@s.{seq}", seq * 10);
@@ -14,13 +41,13 @@ fn send(harness: &mut Harness, seq: u64, consumer_seq: u64, payload: &str) {
 #[test]
 fn mirror_keeps_sequences_and_timestamps() {
     let mut harness = Harness::new(json!({"subjects": [], "mirror": {"name": "O"}}));
-    harness.command(json!({"follow": {"source": 0, "deliver": "$JS.M.x", "identity": "i"}})).unwrap();
+    attach(&mut harness);
     send(&mut harness, 3, 1, "three");
     send(&mut harness, 7, 2, "seven");
     send(&mut harness, 9, 4, "nine");
     send(&mut harness, 10, 5, "ten");
     assert_eq!(harness.events(), [json!({"what": "gap", "source": 0})]);
-    harness.command(json!({"follow": {"source": 0, "deliver": "$JS.M.x", "identity": "i"}})).unwrap();
+    attach(&mut harness);
     send(&mut harness, 7, 1, "seven");
     send(&mut harness, 8, 2, "eight");
     assert_eq!(harness.stored(), [(3, "three".into()), (7, "seven".into()), (8, "eight".into())]);
@@ -31,12 +58,11 @@ fn mirror_keeps_sequences_and_timestamps() {
 #[test]
 fn recreated_consumer_is_reported_as_gap() {
     let mut harness = Harness::new(json!({"subjects": [], "mirror": {"name": "O"}}));
-    harness.command(json!({"follow": {"source": 0, "deliver": "$JS.M.x", "identity": "i"}})).unwrap();
+    attach(&mut harness);
     send(&mut harness, 3, 1, "three");
     send(&mut harness, 7, 2, "seven");
-    send(&mut harness, 3, 1, "three");
     assert!(harness.events().is_empty());
-    send(&mut harness, 8, 2, "eight");
+    send(&mut harness, 3, 1, "three");
     assert_eq!(harness.events(), [json!({"what": "gap", "source": 0})]);
 }
 
@@ -45,11 +71,88 @@ fn sourced_message_has_source_header() {
     let source = json!({"name": "O", "subject_transforms": [{"src": "s.>", "dest": "t.>"}]});
     let mut harness = Harness::new(json!({"sources": [source]}));
     harness.publish("a.1", "own");
-    harness.command(json!({"follow": {"source": 0, "deliver": "$JS.M.x", "identity": "i"}})).unwrap();
+    attach(&mut harness);
     send(&mut harness, 4, 1, "four");
-    harness.inject(InboundKind::Sourced, "$JS.M.x", "$JS.FC.O.h.1234", b"");
+    request_flow_control(&mut harness);
     assert_eq!(harness.sent().last().unwrap().0, "$JS.FC.O.h.1234");
     let message = harness.query(json!({"message": {"seq": 2}}))["message"].take();
     assert_eq!(message["subject"], json!("t.4"));
     assert_eq!(harness.headers(2), "NATS/1.0\r\nNats-Stream-Source: O 4 s.> t.> s.4 i\r\n\r\n");
+}
+
+fn full_after_two(kind: &str) -> Harness {
+    let origin = if kind == "mirror" { json!({"name": "O"}) } else { json!([{"name": "O"}]) };
+    let mut harness = Harness::new(json!({kind: origin, "discard": "new", "max_msgs": 2}));
+    attach(&mut harness);
+    (1..=5).for_each(|seq| deliver(&mut harness, seq, "", &seq.to_string()));
+    harness
+}
+
+fn commit_as_format_1(harness: &mut Harness) {
+    let mut entry = EntryBuilder::new(harness.now_ns).with_format(Format::V1);
+    entry.push_records(&std::mem::take(&mut harness.out.propose));
+    harness.commit(entry);
+}
+
+#[test]
+fn full_stream_continues_in_order_and_acks_only_stored_messages() {
+    for kind in ["mirror", "sources"] {
+        let mut harness = full_after_two(kind);
+        assert_eq!(harness.stream.format(), Format::V1, "the messages were encoded before the first entry");
+        for (stored, lag) in [(vec![1, 2], 3), (vec![3, 4], 1), (vec![5], 0)] {
+            harness.run();
+            assert_eq!(harness.stored(), stored.iter().map(|&seq| (seq, seq.to_string())).collect::<Vec<_>>());
+            assert_eq!(info(&mut harness)["lag"], json!(lag));
+            request_flow_control(&mut harness);
+            let last = 5 - lag;
+            assert_eq!(
+                harness.sent()[0].2,
+                format!("NATS/1.0\r\nNats-Last-Consumer: {last}\r\nNats-Last-Stream: {last}\r\n\r\n")
+            );
+            harness.command(json!({"purge": {}})).unwrap();
+        }
+        assert!(harness.events().is_empty());
+    }
+}
+
+#[test]
+fn format_1_ignores_discard_new() {
+    let mut harness = full_after_two("sources");
+    commit_as_format_1(&mut harness);
+    assert_eq!(harness.seqs(), [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn rejected_message_is_not_overtaken_or_acked() {
+    let mut harness = Harness::new(json!({"mirror": {"name": "O"}, "max_msg_size": 3}));
+    attach(&mut harness);
+    (1..).zip(["one", "too long", "x"]).for_each(|(seq, payload)| deliver(&mut harness, seq, "", payload));
+    request_flow_control(&mut harness);
+    assert!(harness.sent().is_empty());
+    assert_eq!(harness.seqs(), [1]);
+    let info = info(&mut harness);
+    assert_eq!((&info["error"]["err_code"], &info["lag"]), (&json!(10054), &json!(2)));
+}
+
+#[test]
+fn lost_proposal_is_reported_as_gap() {
+    let mut harness = Harness::new(json!({"sources": [{"name": "O"}]}));
+    attach(&mut harness);
+    deliver(&mut harness, 1, "", "lost");
+    harness.out.propose.clear();
+    send(&mut harness, 2, 2, "two");
+    assert!(harness.seqs().is_empty());
+    assert_eq!(harness.events(), [json!({"what": "gap", "source": 0})]);
+}
+
+#[test]
+fn counter_copied_by_format_1_is_not_counted_twice() {
+    let mut harness = Harness::new(json!({"sources": [{"name": "O"}], "allow_msg_counter": true}));
+    attach(&mut harness);
+    let headers = "NATS/1.0\r\nNats-Incr: 5\r\n\r\n";
+    deliver(&mut harness, 1, headers, r#"{"val":"5"}"#);
+    commit_as_format_1(&mut harness);
+    deliver(&mut harness, 2, headers, r#"{"val":"10"}"#);
+    harness.run();
+    assert_eq!(harness.stored()[1].1, r#"{"val":"10"}"#);
 }

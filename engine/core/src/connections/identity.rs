@@ -1,0 +1,89 @@
+//! Describes a connection in message traces and JetStream advisories, from the metadata that the control plane set.
+
+use serde_json::{Map, Value};
+use time::format_description::well_known::Rfc3339;
+use time::OffsetDateTime;
+
+use crate::connections::Conn;
+use crate::monitoring::TracedConn;
+use crate::protocol::ConnKind;
+
+/// Metadata keys, each with its name in the `client` object of an advisory.
+const CLIENT_FIELDS: [(&str, &str); 8] = [
+    ("ip", "host"),
+    ("user", "user"),
+    ("name", "name"),
+    ("lang", "lang"),
+    ("version", "ver"),
+    ("issuer", "issuer_key"),
+    ("user_name", "name_tag"),
+    ("tags", "tags"),
+];
+
+/// The server at the other end of a route, gateway or leafnode connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RemoteServer {
+    /// Server name.
+    pub name: String,
+    /// It publishes trace events and honours `Nats-Trace-Only`.
+    pub traces: bool,
+    /// It identifies the clients of JetStream API requests, and keeps them from doing so themselves.
+    pub identifies_requesters: bool,
+    /// For a leafnode, metadata in the format of a client's.
+    pub metadata: Box<[u8]>,
+}
+
+impl Conn {
+    fn parsed_metadata(&self) -> Map<String, Value> {
+        let json = self.admission.remote.as_ref().map_or(&self.admission.metadata, |remote| &remote.metadata);
+        serde_json::from_slice(json).unwrap_or_default()
+    }
+
+    pub(crate) fn supports_tracing(&self) -> bool {
+        self.admission.options.headers && self.admission.remote.as_ref().is_some_and(|remote| remote.traces)
+    }
+
+    /// Whether API requests on this connection carry the requester's identity.
+    pub(crate) fn identifies_requesters(&self) -> bool {
+        let is_trusted = self.admission.remote.as_ref().is_some_and(|remote| remote.identifies_requesters);
+        self.kind.is_role_link() || (is_trusted && self.admission.options.headers)
+    }
+
+    pub(crate) fn traced(&self, error: &str) -> TracedConn {
+        let name = match &self.admission.remote {
+            Some(remote) => remote.name.clone(),
+            None => self.parsed_metadata().get("name").and_then(Value::as_str).unwrap_or_default().into(),
+        };
+        TracedConn { kind: self.kind, cid: self.admission.cid, name, error: error.into() }
+    }
+
+    /// Returns the fields of an advisory's `client` object that an import reveals only with `share`.
+    pub(crate) fn client_details(&self) -> Map<String, Value> {
+        let mut details = Map::new();
+        let mut set = |key: &str, value: Option<Value>| details.extend(value.map(|value| (key.into(), value)));
+        if self.kind == ConnKind::JetStream {
+            set("kind", Some("JetStream".into()));
+            return details;
+        }
+        let mut metadata = self.parsed_metadata();
+        for (key, field) in CLIENT_FIELDS {
+            set(field, metadata.remove(key));
+        }
+        let text = |key: &str| metadata.get(key).and_then(Value::as_str);
+        set("id", Some(self.admission.cid.into()));
+        set("start", metadata.get("start").and_then(format_time));
+        set("issuer_key", text("account").filter(|_| text("kind") == Some("nkey")).map(Into::into));
+        if self.kind.is_leaf() {
+            set("kind", Some("Leafnode".into()));
+        } else {
+            set("kind", Some("Client".into()));
+            set("client_type", Some(text("listener").filter(|&name| name == "websocket").unwrap_or("nats").into()));
+        }
+        details
+    }
+}
+
+fn format_time(unix_ns: &Value) -> Option<Value> {
+    let time = OffsetDateTime::from_unix_timestamp_nanos(unix_ns.as_i64()?.into()).ok()?;
+    time.format(&Rfc3339).ok().map(Into::into)
+}

@@ -1,0 +1,209 @@
+//! Holds direct gets until Raft confirms that the local replica is current (ADR-0031).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use natsfleet_core::role_link::stream_input::{self, Record};
+use natsfleet_streams::raft::ReadTicket;
+use natsfleet_streams::stream::Address;
+use natsfleet_streams::Freshness;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::clock::Clock;
+use crate::exchange::events::EventQueue;
+use crate::replicas::table::{to_message, Replicas};
+use crate::storage::wal::Raft;
+
+/// A replica answers from its own copy after this long without a leader. An election normally ends sooner.
+const LEADERLESS_NS: u64 = 1_500_000_000;
+/// The longest wait of a request, below the usual client timeout of five seconds.
+const WAIT_NS: u64 = 3_000_000_000;
+/// Interval of the checks for timeouts and lost probes while requests wait.
+const POLL_NS: u64 = 50_000_000;
+/// Limits on the waiting requests of one stream and of the node.
+const STREAM_BYTES_MAX: usize = 8 << 20;
+const NODE_BYTES_MAX: usize = 64 << 20;
+
+const NO_LEADER: &[u8] = b"NATS/1.0 503 No Leader\r\n\r\n";
+const UNAVAILABLE: &[u8] = b"NATS/1.0 503 Replica Unavailable\r\n\r\n";
+const OVERLOADED: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
+
+#[derive(Clone, Copy)]
+enum Outcome {
+    Answer(Freshness),
+    Refuse(&'static [u8]),
+}
+
+/// The requests that got no linearizable answer.
+#[derive(Default, Serialize)]
+pub(crate) struct ReadCounters {
+    no_leader: u64,
+    mirror: u64,
+    refused: u64,
+}
+
+/// Requests that arrived together.
+struct Batch {
+    ticket: ReadTicket,
+    deadline_ns: u64,
+    records: Vec<u8>,
+}
+
+#[derive(Default)]
+struct Queue {
+    batches: VecDeque<Batch>,
+    bytes: usize,
+}
+
+/// The waiting requests of all streams.
+pub(crate) struct DirectGets {
+    queues: BTreeMap<u32, Queue>,
+    bytes: usize,
+    /// The replicas that were reported to the control plane as readable.
+    readable: BTreeSet<u32>,
+    /// The replicas that were damaged at the last report.
+    damaged: BTreeSet<u32>,
+    counters: ReadCounters,
+    clock: Clock,
+    events: Arc<EventQueue>,
+}
+
+impl DirectGets {
+    pub(crate) fn new(clock: Clock, events: Arc<EventQueue>) -> Self {
+        Self {
+            queues: BTreeMap::new(),
+            bytes: 0,
+            readable: BTreeSet::new(),
+            damaged: BTreeSet::new(),
+            counters: ReadCounters::default(),
+            clock,
+            events,
+        }
+    }
+
+    pub(crate) fn counters(&self) -> &ReadCounters {
+        &self.counters
+    }
+
+    /// Answers, queues or refuses newly arrived requests.
+    pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, records: &[u8]) {
+        let Some(ticket) = raft.request_read(group) else {
+            return self.counters.respond(replicas, group, records, Outcome::Answer(Freshness::Current));
+        };
+        let queue = self.queues.entry(group).or_default();
+        if queue.bytes >= STREAM_BYTES_MAX || self.bytes >= NODE_BYTES_MAX {
+            return self.counters.respond(replicas, group, records, Outcome::Refuse(OVERLOADED));
+        }
+        let deadline_ns = self.clock.elapsed_ns() + WAIT_NS;
+        queue.batches.push_back(Batch { ticket, deadline_ns, records: records.to_vec() });
+        queue.bytes += records.len();
+        self.bytes += records.len();
+    }
+
+    /// Responds to the requests that are confirmed or have waited long enough.
+    pub(crate) fn advance(&mut self, raft: &mut Raft, replicas: &mut Replicas) {
+        self.queues.retain(|&group, queue| {
+            let now_ns = self.clock.elapsed_ns();
+            let confirmed = raft.poll_reads(group, now_ns);
+            while let Some(batch) = queue.batches.front() {
+                let outcome = match batch.ticket <= confirmed {
+                    true => Some(Outcome::Answer(Freshness::Current)),
+                    false => unconfirmed_outcome(raft, replicas, group, batch, now_ns),
+                };
+                let Some(outcome) = outcome else { break };
+                self.counters.respond(replicas, group, &batch.records, outcome);
+                queue.bytes -= batch.records.len();
+                self.bytes -= batch.records.len();
+                queue.batches.pop_front();
+            }
+            !queue.batches.is_empty()
+        });
+    }
+
+    /// Returns when `advance` must run again if no packet arrives.
+    pub(crate) fn due_ns(&self) -> Option<u64> {
+        (!self.queues.is_empty()).then(|| self.clock.elapsed_ns() + POLL_NS)
+    }
+
+    /// Tells the control plane which replicas should start or stop receiving requests.
+    pub(crate) fn report_readable(&mut self, raft: &Raft, replicas: &Replicas, changed: &mut Vec<u32>) {
+        if self.damaged != *replicas.damaged() {
+            changed.extend(self.damaged.symmetric_difference(replicas.damaged()));
+            self.damaged.clone_from(replicas.damaged());
+        }
+        for group in changed.drain(..) {
+            if raft.is_readable(group) && is_intact(replicas, group) {
+                if self.readable.insert(group) {
+                    self.events.report_incident(group, &json!({"what": "readable"}));
+                }
+            } else if self.readable.remove(&group) {
+                self.events.report_incident(group, &json!({"what": "unreadable"}));
+            }
+        }
+    }
+
+    /// Refuses the waiting requests of a stream that is being removed.
+    pub(crate) fn remove(&mut self, replicas: &mut Replicas, group: u32) {
+        self.readable.remove(&group);
+        let queue = self.queues.remove(&group).unwrap_or_default();
+        self.bytes -= queue.bytes;
+        for batch in queue.batches {
+            self.counters.respond(replicas, group, &batch.records, Outcome::Refuse(UNAVAILABLE));
+        }
+    }
+
+    /// Refuses all waiting requests at shutdown.
+    pub(crate) fn close(&mut self, replicas: &mut Replicas) {
+        while let Some(&group) = self.queues.keys().next() {
+            self.remove(replicas, group);
+        }
+    }
+}
+
+fn is_intact(replicas: &Replicas, group: u32) -> bool {
+    replicas.get(group).is_some_and(|replica| !replica.stream().is_corrupt()) && !replicas.damaged().contains(&group)
+}
+
+/// Decides on requests that Raft has not confirmed. Returns `None` if they keep waiting.
+fn unconfirmed_outcome(raft: &Raft, replicas: &Replicas, group: u32, batch: &Batch, now_ns: u64) -> Option<Outcome> {
+    let is_overdue = now_ns >= batch.deadline_ns;
+    let Some(since_ns) = raft.leaderless_since_ns(group).filter(|_| raft.is_readable(group)) else {
+        return is_overdue.then_some(Outcome::Refuse(UNAVAILABLE));
+    };
+    let outcome = match replicas.get(group).is_some_and(|replica| replica.stream().allows_stale_reads()) {
+        true => Outcome::Answer(Freshness::NoLeader),
+        false => Outcome::Refuse(NO_LEADER),
+    };
+    (is_overdue || now_ns >= since_ns + LEADERLESS_NS).then_some(outcome)
+}
+
+impl ReadCounters {
+    /// Responds to each request in `records` and counts the result.
+    fn respond(&mut self, replicas: &mut Replicas, group: u32, records: &[u8], outcome: Outcome) {
+        // A damaged leader may have the best copy, so it answers until another replica takes over.
+        let may_answer = replicas.get(group).is_some_and(|replica| replica.is_leader()) || is_intact(replicas, group);
+        let has_reply = |record: &Record<'_>| !record.reply.is_empty();
+        replicas.update(group, |stream, effects| {
+            let address = Address { account: stream.setup().account, watch: 0 };
+            for record in stream_input::records(records).filter(has_reply) {
+                let answered = match outcome {
+                    Outcome::Answer(freshness) if may_answer => {
+                        stream.direct_get(&to_message(&record, 0), freshness, effects).ok_or(UNAVAILABLE)
+                    }
+                    Outcome::Answer(_) => Err(UNAVAILABLE),
+                    Outcome::Refuse(status) => Err(status),
+                };
+                match answered {
+                    Ok(Freshness::Current) => {}
+                    Ok(Freshness::NoLeader) => self.no_leader += 1,
+                    Ok(Freshness::Mirror) => self.mirror += 1,
+                    Err(status) => {
+                        self.refused += 1;
+                        effects.send(address, record.reply, b"", status, b"");
+                    }
+                }
+            }
+        });
+    }
+}

@@ -1,0 +1,131 @@
+//! Dead letters: a message that a consumer gives up moves to another stream exactly once (ADR-0032).
+//!
+//! 1. The origin commits the letter to its outbox, in the same entry as the message's ack, and holds the message.
+//! 2. Its leader sends the oldest letters to the target until it gets a receipt.
+//! 3. The target commits the batch, skips the letters that it already has, and sends the receipt.
+//! 4. The origin commits the receipt and releases the messages.
+
+mod inbox;
+mod letter;
+mod outbox;
+mod queue;
+mod wire;
+
+use serde_json::Value;
+
+use crate::api::{ApiError, Effects, StreamContext, StreamSetup};
+use crate::consumer::{Consumers, GiveUpRecord};
+use crate::encoding::binary::{Reader, Writer};
+use crate::entry::{push_record, RecordKind};
+use crate::formats::Format;
+use crate::publish::Ingest;
+use crate::retention::Contents;
+use crate::store::BlockStorage;
+use inbox::Inbox;
+use outbox::Outbox;
+use wire::{Batch, Receipt, BATCH, LOOPED, RECEIPT};
+
+/// A stream's state as an origin and as a target.
+#[derive(Debug, Default)]
+pub(crate) struct DeadLetters {
+    /// The stream has reached format 2.
+    is_enabled: bool,
+    outbox: Outbox,
+    inbox: Inbox,
+}
+
+/// Returns whether a message from another stream carries letters, which need storage space.
+pub fn has_dead_letters(payload: &[u8]) -> bool {
+    payload.first() == Some(&BATCH)
+}
+
+impl DeadLetters {
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    pub(crate) fn outbox_mut(&mut self) -> &mut Outbox {
+        &mut self.outbox
+    }
+
+    /// Enables dead letters once the stream's format can store them.
+    #[inline]
+    pub(crate) fn follow_format(&mut self, format: Format, consumers: &mut Consumers) {
+        if !self.is_enabled && format >= Format::V2 {
+            self.is_enabled = true;
+            self.outbox.update_gates(consumers, false);
+        }
+    }
+
+    /// Applies the settings of the created or updated consumer that `info` describes.
+    pub(crate) fn configure_consumer(&self, info: &Value, consumers: &mut Consumers) {
+        let name = info.get("name").and_then(Value::as_str).filter(|_| self.is_enabled);
+        if let Some(consumer) = name.and_then(|name| consumers.by_name(name.as_bytes())) {
+            self.outbox.update_gate(consumer);
+        }
+    }
+
+    /// Handles a batch or a receipt on the leader.
+    pub(crate) fn receive(&mut self, payload: &[u8], out: &mut Effects) {
+        if has_dead_letters(payload) {
+            push_record(&mut out.propose, RecordKind::DeadLetter, |body| body.extend_from_slice(payload));
+        } else if let Some(receipt) = payload.strip_prefix(&[RECEIPT]).map(Reader).and_then(Receipt::read) {
+            self.outbox.handle_receipt(&receipt, out);
+        }
+    }
+
+    /// Tells the origin why its batch did not reach the Raft log.
+    pub(crate) fn reject(&self, payload: &[u8], error: &ApiError, setup: &StreamSetup, out: &mut Effects) {
+        if let Some(batch) = payload.strip_prefix(&[BATCH]).map(Reader).and_then(Batch::read) {
+            batch.respond(self.inbox.last_id(&batch), &error.description, setup, out);
+        }
+    }
+
+    /// Applies a committed record. A batch is in a format 1 entry if it arrived before the target's leader learned that
+    /// the upgrade was finalized. It is ignored, and the origin sends it again.
+    pub(crate) fn apply(
+        &mut self,
+        mut body: Reader<'_>,
+        ingest: &mut Ingest,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) {
+        match body.u8().filter(|_| self.is_enabled) {
+            Some(GiveUpRecord::TYPE) => {
+                let Some(record) = GiveUpRecord::read(body) else { return };
+                self.outbox.enqueue(&record, contents, ctx);
+            }
+            Some(BATCH) => {
+                let Some(batch) = Batch::read(body) else { return };
+                self.inbox.store(&batch, ingest, contents, ctx);
+            }
+            Some(record_type @ (RECEIPT | LOOPED)) => {
+                let Some(receipt) = Receipt::read(body) else { return };
+                self.outbox.settle(&receipt, record_type == RECEIPT, contents, ctx);
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn save(&self, format: Format, out: &mut Vec<u8>) {
+        if format >= Format::V2 {
+            self.outbox.save(&mut Writer(out));
+            self.inbox.save(&mut Writer(out));
+        }
+    }
+
+    /// Call after the consumers are restored.
+    pub(crate) fn restore(
+        &mut self,
+        format: Format,
+        rest: &mut Reader<'_>,
+        contents: &mut Contents<impl BlockStorage>,
+    ) -> Option<()> {
+        if format >= Format::V2 {
+            self.outbox.restore(rest, contents)?;
+            self.inbox.restore(rest)?;
+        }
+        self.follow_format(format, contents.consumers_mut());
+        Some(())
+    }
+}

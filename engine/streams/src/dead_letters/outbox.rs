@@ -1,0 +1,200 @@
+//! The origin's side: the replicated letters that their targets have not confirmed yet.
+
+use std::collections::BTreeMap;
+
+use serde_json::{json, Value};
+
+use super::letter::Letter;
+use super::queue::Queue;
+use super::wire::{read_text, Receipt};
+use crate::api::{Effects, StreamContext};
+use crate::consumer::{Consumer, Consumers, DeadLetterGate, GiveUpRecord};
+use crate::encoding::binary::{Reader, Writer};
+use crate::retention::Contents;
+use crate::store::{BlockStorage, Store};
+
+/// A stream's waiting dead letters. They outlive their consumers.
+#[derive(Debug, Default)]
+pub(crate) struct Outbox {
+    /// The ID of the first letter. It distinguishes this stream from earlier ones with the same name.
+    epoch: u64,
+    /// IDs follow the stream's clock, so that they are not reused after a recovery that lost the tail of the log.
+    last_id: u64,
+    /// By target. No queue is empty.
+    queues: BTreeMap<String, Queue>,
+}
+
+impl Outbox {
+    /// Adds a letter and holds its message.
+    pub(super) fn enqueue(
+        &mut self,
+        record: &GiveUpRecord<'_>,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &StreamContext<'_>,
+    ) {
+        let Some(consumer) = contents.consumers_mut().get_mut(record.consumer) else { return };
+        let Some(target) = consumer.dead_letter_target().filter(|_| consumer.can_give_up(record)) else { return };
+        self.last_id = (self.last_id + 1).max(ctx.time_ns.max(0) as u64);
+        if self.epoch == 0 {
+            self.epoch = self.last_id;
+        }
+        let queue = self.queues.entry(target.into()).or_default();
+        let was_backlogged = queue.is_backlogged();
+        queue.push(Letter::new(self.last_id, consumer.name.clone(), record, queue.may_copy(), contents.store_mut()));
+        contents.holds_mut().add(record.seq);
+        if queue.is_backlogged() != was_backlogged {
+            self.update_gates(contents.consumers_mut(), ctx.is_leader);
+        }
+    }
+
+    /// Removes the letters that a receipt covers, and releases their messages if the target has stored them.
+    pub(super) fn settle(
+        &mut self,
+        receipt: &Receipt<'_>,
+        is_stored: bool,
+        contents: &mut Contents<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) {
+        let Some(queue) = self.queues.get_mut(receipt.target) else { return };
+        let was_backlogged = queue.is_backlogged();
+        while let Some(letter) = queue.pop_through(receipt.last_id) {
+            if ctx.is_leader && (!is_stored || letter.lacks_content(contents.store())) {
+                let event = json!({
+                    "what": if is_stored { "dead_letter_removed" } else { "dead_letter_looped" },
+                    "consumer": letter.consumer, "target": receipt.target, "stream_seq": letter.seq,
+                });
+                ctx.out.events.push(event.to_string());
+            }
+            contents.holds_mut().remove(letter.seq);
+            if is_stored {
+                contents.release_consumed(letter.seq, ctx);
+            }
+        }
+        let is_backlogged = queue.is_backlogged();
+        if queue.letters().is_empty() {
+            self.queues.remove(receipt.target);
+        }
+        if is_backlogged != was_backlogged {
+            self.update_gates(contents.consumers_mut(), ctx.is_leader);
+        }
+    }
+
+    /// Drops the copies of a message that was securely deleted.
+    pub(crate) fn erase(&mut self, seq: u64, consumers: &mut Consumers, is_leader: bool) {
+        if !self.queues.is_empty() {
+            self.queues.values_mut().for_each(|queue| queue.drop_copies(seq));
+            self.update_gates(consumers, is_leader);
+        }
+    }
+
+    /// Tells a consumer the state of its target's queue.
+    pub(super) fn update_gate(&self, consumer: &mut Consumer) {
+        consumer.set_dead_letter_gate(match consumer.dead_letter_target() {
+            None => DeadLetterGate::Off,
+            Some(target) if self.queues.get(target).is_some_and(Queue::is_backlogged) => DeadLetterGate::Backlogged,
+            Some(_) => DeadLetterGate::Open,
+        });
+    }
+
+    pub(super) fn update_gates(&self, consumers: &mut Consumers, is_leader: bool) {
+        let mut numbers = Vec::new();
+        for consumer in consumers.iter_mut().filter(|consumer| consumer.dead_letter_target().is_some()) {
+            self.update_gate(consumer);
+            numbers.push(consumer.number);
+        }
+        if is_leader {
+            numbers.into_iter().for_each(|number| consumers.wake(number));
+        }
+    }
+
+    pub(super) fn handle_receipt(&mut self, receipt: &Receipt<'_>, out: &mut Effects) {
+        if let Some(queue) = self.queues.get_mut(receipt.target).filter(|_| receipt.epoch == self.epoch) {
+            queue.handle_receipt(receipt, out);
+        }
+    }
+
+    /// Starts over after a leadership change.
+    pub(crate) fn reset_attempts(&mut self) {
+        self.queues.values_mut().for_each(Queue::reset_attempts);
+    }
+
+    /// Returns when the next batch is due, or `i64::MAX`.
+    #[inline]
+    pub(crate) fn due_ns(&self) -> i64 {
+        self.queues.values().map(Queue::due_ns).min().unwrap_or(i64::MAX)
+    }
+
+    /// Sends the batches that are due.
+    pub(crate) fn tick(&mut self, now_ns: i64, store: &mut Store<impl BlockStorage>, ctx: &mut StreamContext<'_>) {
+        for (target, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.due_ns() <= now_ns) {
+            queue.send(target, self.epoch, now_ns, store, ctx);
+        }
+    }
+
+    pub(crate) fn copied_bytes(&self) -> u64 {
+        self.queues.values().map(|queue| queue.copied_bytes() as u64).sum()
+    }
+
+    /// Adds `dead_letters` to the info of a consumer that has waiting letters.
+    pub(crate) fn extend_info(&self, info: Value) -> Value {
+        let name = info.get("name").cloned().unwrap_or_default();
+        self.add_backlogs(info, |letter| name == letter.consumer)
+    }
+
+    /// Adds `dead_letters` to the stream's info. This includes the letters of deleted consumers.
+    pub(crate) fn extend_stream_info(&self, info: Value) -> Value {
+        self.add_backlogs(info, |_| true)
+    }
+
+    fn add_backlogs(&self, mut info: Value, counts: impl Fn(&Letter) -> bool) -> Value {
+        let describe = |(target, queue): (&String, &Queue)| {
+            let pending = queue.letters().iter().filter(|letter| counts(letter)).count();
+            (pending > 0).then(|| json!({"stream": target, "pending": pending, "error": queue.error()}))
+        };
+        let backlogs: Vec<Value> = self.queues.iter().filter_map(describe).collect();
+        if let Some(object) = info.as_object_mut().filter(|_| !backlogs.is_empty()) {
+            object.insert("dead_letters".into(), backlogs.into());
+        }
+        info
+    }
+
+    /// Lists a consumer's waiting letters as unacknowledged in its backup, whose format has no place for an outbox.
+    pub(crate) fn extend_backup(&self, mut backup: Value) -> Value {
+        let name = backup.get("name").cloned().unwrap_or_default();
+        let consumer_seq = backup.pointer("/state/delivered/consumer_seq").cloned();
+        for letter in self.queues.values().flat_map(Queue::letters).filter(|letter| name == letter.consumer) {
+            let mut insert = |path: &str, value: Value| {
+                backup.pointer_mut(path).and_then(Value::as_object_mut)?.insert(letter.seq.to_string(), value)
+            };
+            insert("/state/pending", json!({"Sequence": consumer_seq, "Timestamp": 0}));
+            if letter.deliveries > 1 {
+                insert("/state/redelivered", json!(letter.deliveries - 1));
+            }
+        }
+        backup
+    }
+
+    pub(super) fn save(&self, out: &mut Writer<'_>) {
+        out.u64(self.epoch);
+        out.u64(self.last_id);
+        out.u32(self.queues.len() as u32);
+        for (target, queue) in &self.queues {
+            out.string(target.as_bytes());
+            out.u32(queue.letters().len() as u32);
+            queue.letters().iter().for_each(|letter| letter.save(out));
+        }
+    }
+
+    pub(super) fn restore(&mut self, rest: &mut Reader<'_>, contents: &mut Contents<impl BlockStorage>) -> Option<()> {
+        (self.epoch, self.last_id) = (rest.u64()?, rest.u64()?);
+        for _ in 0..rest.u32()? {
+            let queue = self.queues.entry(read_text(rest)?.into()).or_default();
+            for _ in 0..rest.u32()? {
+                let letter = Letter::restore(rest)?;
+                contents.holds_mut().add(letter.seq);
+                queue.push(letter);
+            }
+        }
+        Some(())
+    }
+}

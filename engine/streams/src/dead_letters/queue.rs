@@ -1,0 +1,142 @@
+//! The letters that wait for one target, and the leader's attempts to send them.
+
+use std::collections::VecDeque;
+
+use serde_json::json;
+
+use super::letter::{Letter, Unsendable};
+use super::wire::{self, Batch, Receipt, LOOPED, RECEIPT};
+use crate::api::{Effects, StreamContext};
+use crate::entry::{push_record, RecordKind};
+use crate::store::{BlockStorage, Store};
+
+/// At either limit, the target's consumers deliver no new messages. Those already delivered can still join the queue.
+const BACKLOG_LETTERS: usize = 4096;
+const BACKLOG_BYTES: usize = 8 << 20;
+/// Beyond this, a letter only refers to its message in the stream.
+const COPIED_BYTES_MAX: usize = 16 << 20;
+/// A batch ends with the letter that reaches this size.
+const BATCH_BYTES: usize = 256 << 10;
+/// The retry delay grows by this with each attempt, up to `ATTEMPTS_BEFORE_REPORT` times.
+const RETRY_STEP_NS: i64 = 500_000_000;
+/// A target is reported after this many batches without a response, which take 5 s.
+const ATTEMPTS_BEFORE_REPORT: i64 = 4;
+const NO_RESPONSE: &str = "the stream does not exist or has no leader";
+
+/// The leader's attempts to send the first letter. Not replicated.
+#[derive(Debug, Default)]
+struct Attempts {
+    due_ns: i64,
+    sent: i64,
+    unanswered: i64,
+    /// Why the letters are stuck; empty if they are not.
+    error: String,
+}
+
+/// Letters in ID order. Every batch starts at the first, so the target never sees a gap.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    letters: VecDeque<Letter>,
+    copied_bytes: usize,
+    attempts: Attempts,
+}
+
+impl Queue {
+    pub(super) fn letters(&self) -> &VecDeque<Letter> {
+        &self.letters
+    }
+
+    pub(super) fn copied_bytes(&self) -> usize {
+        self.copied_bytes
+    }
+
+    pub(super) fn may_copy(&self) -> bool {
+        self.copied_bytes < COPIED_BYTES_MAX
+    }
+
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.letters.len() >= BACKLOG_LETTERS || self.copied_bytes >= BACKLOG_BYTES
+    }
+
+    pub(super) fn error(&self) -> &str {
+        &self.attempts.error
+    }
+
+    pub(super) fn due_ns(&self) -> i64 {
+        self.attempts.due_ns
+    }
+
+    pub(super) fn reset_attempts(&mut self) {
+        self.attempts = Attempts::default();
+    }
+
+    pub(super) fn push(&mut self, letter: Letter) {
+        self.copied_bytes += letter.copied_bytes();
+        self.letters.push_back(letter);
+    }
+
+    /// Removes the first letter if its ID is at most `last_id`. The next batch is then due at once.
+    pub(super) fn pop_through(&mut self, last_id: u64) -> Option<Letter> {
+        self.letters.front().filter(|letter| letter.id <= last_id)?;
+        (self.attempts.due_ns, self.attempts.sent) = (0, 0);
+        self.letters.pop_front().inspect(|letter| self.copied_bytes -= letter.copied_bytes())
+    }
+
+    pub(super) fn drop_copies(&mut self, seq: u64) {
+        for letter in self.letters.iter_mut().filter(|letter| letter.seq == seq) {
+            self.copied_bytes -= letter.copied_bytes();
+            letter.drop_copy();
+        }
+    }
+
+    /// Sends a batch and schedules its retry.
+    pub(super) fn send(
+        &mut self,
+        target: &str,
+        epoch: u64,
+        now_ns: i64,
+        store: &mut Store<impl BlockStorage>,
+        ctx: &mut StreamContext<'_>,
+    ) {
+        self.attempts.sent += 1;
+        self.attempts.due_ns = now_ns + RETRY_STEP_NS * self.attempts.sent.min(ATTEMPTS_BEFORE_REPORT);
+        let mut batch = Batch::begin(&ctx.setup.name, epoch);
+        for (at, letter) in self.letters.iter().enumerate() {
+            match letter.push_to(&mut batch, &ctx.setup.name, store) {
+                Ok(()) if batch.len() < BATCH_BYTES => {}
+                Err(Unsendable::Unreadable(error)) if at == 0 => return self.report(target, &error, ctx.out),
+                Err(Unsendable::Looped) if at == 0 => {
+                    return propose(&Receipt { target, epoch, last_id: letter.id, error: "" }, LOOPED, ctx.out);
+                }
+                _ => break,
+            }
+        }
+        wire::send(target, &batch, ctx.setup, ctx.out);
+        self.attempts.unanswered += 1;
+        if self.attempts.unanswered > ATTEMPTS_BEFORE_REPORT {
+            self.report(target, NO_RESPONSE, ctx.out);
+        }
+    }
+
+    /// Proposes a receipt that covers at least one letter.
+    pub(super) fn handle_receipt(&mut self, receipt: &Receipt<'_>, out: &mut Effects) {
+        self.attempts.unanswered = 0;
+        self.report(receipt.target, receipt.error, out);
+        if self.letters.front().is_some_and(|letter| letter.id <= receipt.last_id) {
+            propose(receipt, RECEIPT, out);
+        }
+    }
+
+    /// Tells the control plane if the error has changed.
+    fn report(&mut self, target: &str, error: &str, out: &mut Effects) {
+        if self.attempts.error != error {
+            self.attempts.error = error.into();
+            let what = if error.is_empty() { "dead_letters_resumed" } else { "dead_letters_stuck" };
+            out.events.push(json!({"what": what, "target": target, "reason": error}).to_string());
+        }
+    }
+}
+
+fn propose(receipt: &Receipt<'_>, record_type: u8, out: &mut Effects) {
+    push_record(&mut out.propose, RecordKind::DeadLetter, |body| receipt.write(record_type, body));
+}

@@ -1,0 +1,112 @@
+//! Cron expressions of six fields: second, minute, hour, day of month, month and day of week.
+
+use std::ops::RangeInclusive;
+
+use jiff::tz::{Offset, TimeZone};
+use jiff::Timestamp;
+
+const DAY_S: i64 = 86_400;
+/// How far ahead a match is searched. Leap days can be eight years apart.
+const HORIZON_S: i64 = 9 * 365 * DAY_S;
+const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+const MONTH_DAYS_MAX: [i64; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
+const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+
+/// The set of values that a field matches. Never empty.
+#[derive(Debug, Clone, Copy, Default)]
+struct Field {
+    bits: u64,
+    is_wildcard: bool,
+}
+
+impl Field {
+    /// Reads a list of `*`, `?`, `a` or `a-b`, each with an optional `/step`. `names` stand for the values in order.
+    fn parse(text: &str, valid: RangeInclusive<usize>, names: &[&str]) -> Option<Self> {
+        let value = |text: &str| match names.iter().position(|name| name.eq_ignore_ascii_case(text)) {
+            Some(at) => Some(valid.start() + at),
+            None => text.parse().ok().filter(|value| valid.contains(value)),
+        };
+        let mut field = Self::default();
+        for item in text.split(',').filter(|item| !item.is_empty()) {
+            let (span, step) = item.split_once('/').unwrap_or((item, "1"));
+            let step = step.parse().ok().filter(|&step| step > 0)?;
+            let values = match span.split_once('-').unwrap_or((span, span)) {
+                ("*" | "?", _) => {
+                    field.is_wildcard |= step == 1;
+                    valid.clone()
+                }
+                (first, _) if first == span && span != item => value(first)?..=*valid.end(),
+                (first, last) => value(first)?..=value(last)?,
+            };
+            field.bits |= values.step_by(step).map(|value| 1_u64 << value).reduce(|all, bit| all | bit)?;
+        }
+        (field.bits != 0).then_some(field)
+    }
+
+    fn has(self, value: impl Into<i64>) -> bool {
+        (self.bits >> value.into()) & 1 == 1
+    }
+}
+
+/// A cron expression that matches at least one date.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Cron {
+    second: Field,
+    minute: Field,
+    hour: Field,
+    day: Field,
+    month: Field,
+    weekday: Field,
+}
+
+impl Cron {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut fields = text.split_whitespace();
+        let cron = Self {
+            second: Field::parse(fields.next()?, 0..=59, &[])?,
+            minute: Field::parse(fields.next()?, 0..=59, &[])?,
+            hour: Field::parse(fields.next()?, 0..=23, &[])?,
+            day: Field::parse(fields.next()?, 1..=31, &[])?,
+            month: Field::parse(fields.next()?, 1..=12, &MONTHS)?,
+            weekday: Field::parse(fields.next()?, 0..=6, &WEEKDAYS)?,
+        };
+        let first_day = i64::from(cron.day.bits.trailing_zeros());
+        let day_exists = (1..).zip(MONTH_DAYS_MAX).any(|(month, days)| cron.month.has(month) && first_day <= days);
+        (fields.next().is_none() && (day_exists || !cron.weekday.is_wildcard)).then_some(cron)
+    }
+
+    /// Returns the first Unix time after `time_s` at which a clock in `zone` matches. A local time that a transition
+    /// skips does not match, and one that it repeats matches twice.
+    pub(super) fn after(&self, time_s: i64, zone: &TimeZone) -> Option<i64> {
+        let (mut from_s, horizon_s) = (time_s + 1, time_s + HORIZON_S);
+        while from_s < horizon_s {
+            let from = Timestamp::from_second(from_s).ok()?;
+            let offset_s = i64::from(zone.to_offset(from).seconds());
+            let until_s = zone.following(from).next().map_or(horizon_s, |change| change.timestamp().as_second());
+            if let Some(local_s) = self.first_match(from_s + offset_s, until_s + offset_s) {
+                return Some(local_s - offset_s);
+            }
+            from_s = until_s;
+        }
+        None
+    }
+
+    /// Searches a span of local time without transitions, by skipping the largest unit that does not match.
+    fn first_match(&self, mut local_s: i64, until_s: i64) -> Option<i64> {
+        while local_s < until_s {
+            let time = Offset::UTC.to_datetime(Timestamp::from_second(local_s).ok()?);
+            let (day, weekday) = (self.day.has(time.day()), self.weekday.has(time.weekday().to_sunday_zero_offset()));
+            // As in POSIX crontab, two restricted day fields are alternatives.
+            let day = if self.day.is_wildcard || self.weekday.is_wildcard { day && weekday } else { day || weekday };
+            let units = [
+                (DAY_S, day && self.month.has(time.month())),
+                (3600, self.hour.has(time.hour())),
+                (60, self.minute.has(time.minute())),
+                (1, self.second.has(time.second())),
+            ];
+            let Some((unit_s, _)) = units.into_iter().find(|(_, matches)| !matches) else { return Some(local_s) };
+            local_s += unit_s - local_s.rem_euclid(unit_s);
+        }
+        None
+    }
+}

@@ -1,0 +1,167 @@
+//! The active schedules of a stream, derived from the headers of the messages that it stores.
+//!
+//! Which schedules exist, and their revisions, is replicated state. Due times are not: they depend on the release's time
+//! zone database, so only the leader acts on them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
+
+use memchr::memmem::Finder;
+
+use super::{ScheduleHeaders, HEADER_PREFIX};
+use crate::api::ClockStep;
+use crate::encoding::binary::{Reader, Writer};
+use crate::encoding::times::parse_time;
+use crate::entry::InboundMessage;
+use crate::store::{BlockStorage, Store};
+
+/// After a backward clock step of up to this size, schedules wait for the clock so that no occurrence fires twice.
+const STEP_WAIT_NS_MAX: i64 = 3 * 3600 * 1_000_000_000;
+
+static PREFIX_FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(HEADER_PREFIX));
+
+#[derive(Debug)]
+struct Schedule {
+    subject: Arc<[u8]>,
+    /// The sequence of the last message that it produced, or 0.
+    revision: u64,
+    due_ns: i64,
+}
+
+/// Identifies one occurrence of a schedule.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Firing {
+    pub(crate) seq: u64,
+    pub(crate) revision: u64,
+}
+
+/// At most one schedule per subject.
+#[derive(Debug, Default)]
+pub(crate) struct ScheduleIndex {
+    by_seq: BTreeMap<u64, Schedule>,
+    by_subject: BTreeMap<Arc<[u8]>, u64>,
+    by_due: BTreeSet<(i64, u64)>,
+}
+
+impl ScheduleIndex {
+    /// A message replaces the schedule on its subject, unless another schedule produced it.
+    #[inline]
+    pub(crate) fn on_stored(&mut self, seq: u64, time_ns: i64, message: &InboundMessage<'_>) {
+        if !message.headers.is_empty() && PREFIX_FINDER.find(message.headers).is_some() {
+            self.read_headers(seq, time_ns, message);
+        } else if !self.by_seq.is_empty() {
+            self.take_subject(message.subject);
+        }
+    }
+
+    fn read_headers(&mut self, seq: u64, time_ns: i64, message: &InboundMessage<'_>) {
+        let headers = ScheduleHeaders::parse(message.headers);
+        let pattern = headers.parse_pattern().filter(|_| headers.target.is_some());
+        if pattern.is_some() || headers.scheduler.is_none() {
+            self.take_subject(message.subject);
+        }
+        if let Some(pattern) = pattern {
+            let due_ns = pattern.next_ns(time_ns, time_ns);
+            self.insert(seq, Schedule { subject: message.subject.into(), revision: 0, due_ns });
+        }
+        self.advance(seq, &headers);
+    }
+
+    /// Moves on or ends the schedule that produced message `produced_seq`. Idempotent.
+    pub(crate) fn advance(&mut self, produced_seq: u64, headers: &ScheduleHeaders<'_>) {
+        let (Some(scheduler), Some(next)) = (headers.scheduler, headers.next) else { return };
+        let Some((seq, schedule)) = self.take_subject(scheduler) else { return };
+        if let Some(due_ns) = std::str::from_utf8(next).ok().and_then(parse_time) {
+            self.insert(seq, Schedule { revision: produced_seq, due_ns, ..schedule });
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_removed(&mut self, seq: u64) {
+        if !self.by_seq.is_empty() {
+            self.take(seq);
+        }
+    }
+
+    pub(crate) fn on_purged(&mut self, first: u64) {
+        while let Some((&seq, _)) = self.by_seq.range(..first).next() {
+            self.take(seq);
+        }
+    }
+
+    /// Skips the past occurrences of repeating schedules that have produced no stored message. After a restore, those
+    /// messages may have been consumed.
+    pub(crate) fn skip_missed(&mut self, store: &mut Store<impl BlockStorage>, now_ns: i64) {
+        let missed = self.due(now_ns).filter(|(_, firing)| firing.revision == 0).map(|(_, firing)| firing.seq);
+        self.restart(missed.collect(), store, now_ns);
+    }
+
+    /// Recomputes all due times after a clock that ran far ahead was corrected.
+    pub(crate) fn on_clock_step(&mut self, store: &mut Store<impl BlockStorage>, step: ClockStep) {
+        if step.by_ns > STEP_WAIT_NS_MAX {
+            self.restart(self.by_seq.keys().copied().collect(), store, step.to_ns);
+        }
+    }
+
+    fn restart(&mut self, seqs: Vec<u64>, store: &mut Store<impl BlockStorage>, now_ns: i64) {
+        for seq in seqs {
+            let pattern = store.message(seq).and_then(|m| ScheduleHeaders::parse(m.headers).parse_pattern());
+            let Some(due_ns) = pattern.map(|pattern| pattern.next_ns(now_ns, now_ns)) else { continue };
+            if let Some(schedule) = self.take(seq) {
+                self.insert(seq, Schedule { due_ns, ..schedule });
+            }
+        }
+    }
+
+    pub(crate) fn due_ns(&self) -> Option<i64> {
+        self.by_due.first().map(|&(due_ns, _)| due_ns)
+    }
+
+    /// Iterates over the occurrences that are due, with their times, oldest first.
+    pub(crate) fn due(&self, now_ns: i64) -> impl Iterator<Item = (i64, Firing)> + '_ {
+        let due = self.by_due.range(..=(now_ns, u64::MAX));
+        due.filter_map(|&(due_ns, seq)| Some((due_ns, Firing { seq, revision: self.by_seq.get(&seq)?.revision })))
+    }
+
+    /// Returns false if the occurrence has fired, or its schedule was replaced or removed.
+    pub(crate) fn is_pending(&self, firing: Firing) -> bool {
+        self.by_seq.get(&firing.seq).is_some_and(|schedule| schedule.revision == firing.revision)
+    }
+
+    fn insert(&mut self, seq: u64, schedule: Schedule) {
+        self.by_subject.insert(Arc::clone(&schedule.subject), seq);
+        self.by_due.insert((schedule.due_ns, seq));
+        self.by_seq.insert(seq, schedule);
+    }
+
+    fn take(&mut self, seq: u64) -> Option<Schedule> {
+        let schedule = self.by_seq.remove(&seq)?;
+        self.by_subject.remove(&schedule.subject);
+        self.by_due.remove(&(schedule.due_ns, seq));
+        Some(schedule)
+    }
+
+    fn take_subject(&mut self, subject: &[u8]) -> Option<(u64, Schedule)> {
+        let seq = *self.by_subject.get(subject)?;
+        Some((seq, self.take(seq)?))
+    }
+
+    pub(crate) fn save(&self, out: &mut Vec<u8>) {
+        let mut out = Writer(out);
+        out.u64(self.by_seq.len() as u64);
+        for (&seq, schedule) in &self.by_seq {
+            out.u64(seq);
+            out.string(&schedule.subject);
+            out.u64(schedule.revision);
+            out.u64(schedule.due_ns as u64);
+        }
+    }
+
+    pub(crate) fn restore(&mut self, rest: &mut Reader<'_>) -> Option<()> {
+        for _ in 0..rest.u64()? {
+            let seq = rest.u64()?;
+            self.insert(seq, Schedule { subject: rest.string()?.into(), revision: rest.u64()?, due_ns: rest.i64()? });
+        }
+        Some(())
+    }
+}

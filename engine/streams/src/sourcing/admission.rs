@@ -1,0 +1,141 @@
+//! Checks and stores mirrored and sourced messages from format 2 on.
+//!
+//! The origin has validated the headers, so one for a feature that this stream disables is stored without effect.
+
+use super::counters::add_to_counter;
+use super::delivery::find_header;
+use super::SourcedMessage;
+use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
+use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
+use crate::entry::InboundMessage;
+use crate::error_codes::ErrorCode;
+use crate::publish::{check_discard_new, Ingest, StagedTotals, HEADERS_BYTES_MAX, RECORD_BYTES_MAX};
+use crate::retention::Contents;
+use crate::store::{BlockStorage, Store};
+use natsfleet_core::subjects::subject::has_wildcard;
+
+/// Why a message was not stored. Its source makes no progress until it is.
+#[derive(Debug)]
+pub(super) enum Rejection {
+    /// A limit of a `discard: new` stream is reached.
+    Full(Demand),
+    /// The configuration does not admit the message.
+    Invalid(ApiError),
+}
+
+/// The space that a rejected message needs.
+#[derive(Debug)]
+pub(super) struct Demand {
+    subject: Vec<u8>,
+    size: u64,
+    rolls_up: bool,
+}
+
+impl Demand {
+    pub(super) fn fits(&self, store: &mut Store<impl BlockStorage>, config: &StreamConfig) -> bool {
+        fits(&self.subject, self.size, self.rolls_up, store, config)
+    }
+}
+
+#[inline]
+fn fits(
+    subject: &[u8],
+    size: u64,
+    rolls_up: bool,
+    store: &mut Store<impl BlockStorage>,
+    config: &StreamConfig,
+) -> bool {
+    config.discard == Discard::Old
+        || check_discard_new(store, config, subject, size, rolls_up, &StagedTotals::default()).is_ok()
+}
+
+/// Stores a message, unless it is a duplicate. A mirror keeps the origin's sequence and timestamp.
+pub(super) fn store(
+    sourced: &SourcedMessage<'_>,
+    is_mirror: bool,
+    ingest: &mut Ingest,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) -> Result<(), Rejection> {
+    let (config, mut message) = (ctx.config, sourced.message);
+    if config.sealed {
+        return Err(Rejection::Invalid(ErrorCode::StreamSealed.into()));
+    }
+    let headers = PublishHeaders::parse(message.headers);
+    let id = headers.msg_id.filter(|_| config.duplicate_window > 0);
+    let has_known_id = id.is_some_and(|id| ingest.is_duplicate(id));
+    let is_duplicate = if is_mirror { sourced.seq <= contents.store().totals().last_seq } else { has_known_id };
+    if is_duplicate {
+        return Ok(());
+    }
+    let counter;
+    if config.allow_msg_counter {
+        counter = add_to_counter(&message, contents.store_mut()).map_err(|code| Rejection::Invalid(code.into()))?;
+        (message.headers, message.payload) = (&counter.headers, &counter.payload);
+    }
+    let may_purge = config.allow_rollup_hdrs && !config.deny_purge;
+    check_limits(&message, may_purge && headers.rollup.is_some(), contents.store_mut(), config)?;
+
+    let ttl = headers.ttl.filter(|_| config.allow_msg_ttl).and_then(parse_ttl).unwrap_or(Ttl::StreamDefault);
+    let now_ns = ctx.time_ns;
+    if is_mirror {
+        contents.store_mut().skip_to(sourced.seq - 1);
+        ctx.time_ns = sourced.time_ns;
+    }
+    let seq = ingest.store_message(&message, ttl, contents, ctx);
+    let stored_ns = std::mem::replace(&mut ctx.time_ns, now_ns);
+    if let Some(id) = id.filter(|_| !has_known_id) {
+        ingest.add_id(id, seq, stored_ns.min(now_ns));
+    }
+    if may_purge && !message.headers.is_empty() {
+        purge_replaced(&message, headers.rollup.unwrap_or_default(), seq, contents, ctx);
+    }
+    Ok(())
+}
+
+#[inline]
+fn check_limits(
+    message: &InboundMessage<'_>,
+    rolls_up: bool,
+    store: &mut Store<impl BlockStorage>,
+    config: &StreamConfig,
+) -> Result<(), Rejection> {
+    let InboundMessage { subject, headers, payload, .. } = *message;
+    let size = store.message_size(subject.len(), headers.len(), payload.len());
+    if size > RECORD_BYTES_MAX || (0..(headers.len() + payload.len()) as i64).contains(&config.max_msg_size) {
+        Err(Rejection::Invalid(ErrorCode::MessageTooLarge.into()))
+    } else if headers.len() > HEADERS_BYTES_MAX {
+        Err(Rejection::Invalid(ErrorCode::HeadersTooLarge.into()))
+    } else if fits(subject, size, rolls_up, store, config) {
+        Ok(())
+    } else if (1..size as i64).contains(&config.max_bytes) {
+        Err(Rejection::Invalid(ApiError::new(ErrorCode::StoreFailed, "maximum bytes exceeded")))
+    } else {
+        Err(Rejection::Full(Demand { subject: subject.to_vec(), size, rolls_up }))
+    }
+}
+
+/// Removes what the message at `seq` removed in the origin: the messages that it rolls up, or a finished schedule.
+fn purge_replaced(
+    message: &InboundMessage<'_>,
+    rollup: &[u8],
+    seq: u64,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) {
+    if rollup.eq_ignore_ascii_case(b"all") {
+        contents.remove_before(seq);
+    } else if rollup.eq_ignore_ascii_case(b"sub") {
+        if has_wildcard(message.subject) {
+            contents.purge(&String::from_utf8_lossy(message.subject), seq, 0, ctx);
+        } else {
+            let is_stored = contents.store().subject_of(seq).is_some();
+            contents.trim_subject(message.subject, u64::from(is_stored), ctx);
+        }
+    }
+    if find_header(message.headers, "Nats-Schedule-Next") == Some(b"purge") {
+        if let Some(scheduler) = find_header(message.headers, "Nats-Scheduler") {
+            contents.trim_subject(scheduler, 0, ctx);
+        }
+    }
+}

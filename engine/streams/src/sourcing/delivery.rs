@@ -1,0 +1,78 @@
+//! Reads the reply subject and the headers of a delivery from the origin.
+
+use crate::encoding::headers::{fields, push_line};
+
+/// Metadata from the reply subject of a delivery.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct DeliveryMetadata<'a> {
+    pub(super) seq: u64,
+    pub(super) consumer_seq: u64,
+    pub(super) time_ns: i64,
+    pub(super) pending: u64,
+    pub(super) subject: &'a [u8],
+}
+
+pub(super) fn parse_delivery_metadata(reply: &[u8]) -> Option<DeliveryMetadata<'_>> {
+    let numeric = |token: Option<&[u8]>| token.is_some_and(|t| !t.is_empty() && t.iter().all(u8::is_ascii_digit));
+    let mut rest = reply.strip_prefix(b"$JS.ACK.")?.splitn(8, |&byte| byte == b'.').skip(2).take(4);
+    let short = (0..4).all(|_| numeric(rest.next()));
+    let before = if short { 5 } else { 7 };
+    let mut tokens = reply.splitn(before + 4, |&byte| byte == b'.').skip(before);
+    let number = |token: Option<&[u8]>| std::str::from_utf8(token?).ok()?.parse().ok();
+    let (seq, consumer_seq) = (number(tokens.next())?, number(tokens.next())?);
+    let (time_ns, rest): (u64, _) = (number(tokens.next())?, tokens.next()?);
+    let (pending, subject) = rest.split_at_checked(memchr::memchr(b'@', rest)?)?;
+    Some(DeliveryMetadata {
+        seq,
+        consumer_seq,
+        time_ns: time_ns as i64,
+        pending: number(Some(pending))?,
+        subject: subject.get(1..)?,
+    })
+}
+
+/// Copies headers, except those that only applied to the origin. `source`, if given, replaces any `Nats-Stream-Source`.
+pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&str>) {
+    const VERSION: &[u8] = b"NATS/1.0\r\n";
+    let is_stale = |line: &[u8]| {
+        line.starts_with(b"Nats-Expected-")
+            || line.starts_with(b"Nats-Batch-")
+            || (source.is_some() && line.starts_with(b"Nats-Stream-Source:"))
+    };
+    out.clear();
+    let lines = headers.strip_suffix(b"\r\n").unwrap_or(VERSION).split_inclusive(|&byte| byte == b'\n');
+    if source.is_none() && !lines.clone().any(is_stale) {
+        return out.extend_from_slice(headers);
+    }
+    lines.filter(|line| !is_stale(line)).for_each(|line| out.extend_from_slice(line));
+    if !out.ends_with(b"\n") {
+        out.extend_from_slice(b"\r\n");
+    }
+    if let Some(source) = source {
+        push_line(out, "Nats-Stream-Source", source.as_bytes());
+    }
+    match out == VERSION {
+        true => out.clear(),
+        false => out.extend_from_slice(b"\r\n"),
+    }
+}
+
+/// Returns the first value of a header.
+pub(super) fn find_header<'a>(headers: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    fields(headers).find_map(|(other, value)| (other == name.as_bytes()).then_some(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_both_reply_subject_formats() {
+        let want = DeliveryMetadata { seq: 7, consumer_seq: 9, time_ns: 5, pending: 3, subject: b"a.b.1.2.3.4.5" };
+        for prefix in ["$JS.ACK.S.c.1", "$JS.ACK._.szMpdrwD.S.c.1"] {
+            let reply = format!("{prefix}.7.9.5.3@a.b.1.2.3.4.5");
+            assert_eq!(parse_delivery_metadata(reply.as_bytes()).as_ref(), Some(&want), "{reply}");
+        }
+        assert_eq!(parse_delivery_metadata(b"$JS.FC.S.c.1234"), None);
+    }
+}

@@ -1,0 +1,64 @@
+//! Stores messages without admission checks: those of a backup, and the mirrored and sourced ones of format 1.
+
+use super::record::{RESTORED, WITH_MESSAGE_ID};
+use super::SourcedMessage;
+use crate::api::StreamContext;
+use crate::publish::Ingest;
+use crate::retention::Contents;
+use crate::store::BlockStorage;
+
+pub(super) fn store(
+    sourced: &SourcedMessage<'_>,
+    keeps_seq: bool,
+    ingest: &mut Ingest,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) {
+    if sourced.message.subject.is_empty() {
+        contents.store_mut().skip_to(sourced.seq);
+    } else if keeps_seq {
+        store_at_origin_seq(sourced, ingest, contents, ctx);
+    } else {
+        store_at_next_seq(sourced, ingest, contents, ctx);
+    }
+}
+
+/// Stores a message under its origin sequence, unless the stream is already past it.
+fn store_at_origin_seq(
+    sourced: &SourcedMessage<'_>,
+    ingest: &mut Ingest,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) {
+    let SourcedMessage { key, seq, time_ns, identity, ref message, .. } = *sourced;
+    if seq <= contents.store().totals().last_seq {
+        return;
+    }
+    let (id, ttl) = sourced.id_and_ttl(ctx.config);
+    contents.store_mut().skip_to(seq - 1);
+    contents.append(message, time_ns, ttl, ctx.is_leader);
+    let is_recent = ctx.time_ns.saturating_sub(time_ns) < ctx.config.duplicate_window;
+    let id = id.filter(|_| key == RESTORED && identity == WITH_MESSAGE_ID && is_recent);
+    if let Some(id) = id.filter(|id| !ingest.is_duplicate(id)) {
+        ingest.add_id(id, seq, time_ns.min(ctx.time_ns));
+    }
+    contents.enforce_limits(message.subject, ctx);
+}
+
+/// Stores a message under the stream's next sequence, unless its ID is a duplicate.
+fn store_at_next_seq(
+    sourced: &SourcedMessage<'_>,
+    ingest: &mut Ingest,
+    contents: &mut Contents<impl BlockStorage>,
+    ctx: &mut StreamContext<'_>,
+) {
+    let (id, ttl) = sourced.id_and_ttl(ctx.config);
+    let id = id.filter(|_| ctx.config.duplicate_window > 0);
+    if id.is_some_and(|id| ingest.is_duplicate(id)) {
+        return;
+    }
+    let seq = ingest.store_message(&sourced.message, ttl, contents, ctx);
+    if let Some(id) = id {
+        ingest.add_id(id, seq, ctx.time_ns);
+    }
+}

@@ -1,0 +1,66 @@
+//! The leader's part in publishing: the records that precede publishes, and those that fire schedules.
+
+use super::Stream;
+use crate::api::{Effects, CLOCK_STEP_NS};
+use crate::publish::{due_records, BatchLimits, OpenBatches};
+use crate::retention::Loading;
+use crate::store::BlockStorage;
+
+/// Target size of the scheduled messages in one entry.
+const FIRING_BYTES_MAX: usize = 1 << 20;
+
+/// Scheduled messages for the caller to propose, if the stream may store that many bytes.
+#[derive(Debug)]
+pub struct DueSchedules {
+    /// For [`crate::entry::EntryBuilder::push_records`].
+    pub records: Vec<u8>,
+    /// The previous records were not applied.
+    pub is_retry: bool,
+}
+
+impl<B: BlockStorage> Stream<B> {
+    /// Returns the records that must precede `publishes` in an entry of format 2 or later; usually none. `elsewhere`
+    /// counts the open batches of the node's other streams.
+    pub fn prepare_publishes(&mut self, publishes: &[u8], limits: BatchLimits, elsewhere: OpenBatches) -> Vec<u8> {
+        self.publisher.prepare(publishes, limits, elsewhere, &self.ingest, self.env.config())
+    }
+
+    /// Counts the open batches, on the leader only.
+    pub fn open_batches(&self) -> OpenBatches {
+        if self.env.is_leader() {
+            self.publisher.open_batches()
+        } else {
+            OpenBatches::default()
+        }
+    }
+
+    /// Call with each [`Stream::tick`]. Schedules whose records are dropped are returned again later.
+    pub fn due_schedules(&mut self, now_ns: i64) -> Option<DueSchedules> {
+        self.schedules_due_ns().filter(|&due_ns| due_ns <= now_ns)?;
+        let is_retry = self.leader.begin_firing(now_ns);
+        // A retry carries one message, which may fit a quota that the whole set exceeded.
+        let records = due_records(&mut self.contents, now_ns, if is_retry { 1 } else { FIRING_BYTES_MAX });
+        (!records.is_empty()).then_some(DueSchedules { records, is_retry })
+    }
+
+    /// Runs after a leadership change, and after a step of the system clock.
+    pub(super) fn resume_publishing(&mut self, now_ns: i64, out: &mut Effects) {
+        self.publisher.on_leader_change(&mut self.env.context(out));
+        // Schedules learn of a backward step from the next entry, which an idle stream would not write.
+        if now_ns < self.env.time_ns().saturating_sub(CLOCK_STEP_NS) && self.schedules_due_ns().is_some() {
+            self.leader.propose_time(now_ns, out);
+        }
+    }
+
+    pub(super) fn schedules_due_ns(&self) -> Option<i64> {
+        let config = self.env.config();
+        if !config.allow_msg_schedules
+            || config.sealed
+            || self.contents.loading() != Loading::Idle
+            || !self.env.is_leader()
+        {
+            return None;
+        }
+        Some(self.leader.firing_due_ns(self.contents.schedules().due_ns()?))
+    }
+}

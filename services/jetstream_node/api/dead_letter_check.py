@@ -1,0 +1,39 @@
+"""Checks a consumer's dead letter settings against the state of the cluster."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.jetstream_node.consumers.dead_letters import TARGET_KEY, check_target, invalid_setting, parse_target
+from services.jetstream_node.meta.formats import require_format
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.storage.meta_store import MetaStore
+from services.jetstream_node.streams.registry import Account, Stream
+
+TARGET_WAIT_S: Final = 2.0
+"""How long to wait for an unknown target. Another node may have just confirmed its creation."""
+
+
+class DeadLetterCheck:
+    """Runs before a consumer is created or updated."""
+
+    def __init__(self, meta: MetaStore, *, standalone: bool, has_system_account: bool) -> None:
+        self._meta = meta
+        self._standalone = standalone
+        self._has_system_account = has_system_account
+
+    async def check(self, account: Account, stream: Stream, config: ConsumerConfig) -> None:
+        """Raise ApiError if the settings are invalid or cannot take effect."""
+        name = parse_target(config, origin=stream.name)
+        if name is None:
+            return
+        require_format(self._meta.machine, 2, "dead letters")
+        if not self._has_system_account:
+            raise invalid_setting("dead letters require a system account")
+        existing = stream.consumers.get(config.name)
+        if existing is not None and existing.config.metadata.get(TARGET_KEY) == name:
+            return  # an application that declares its consumer at start-up must not depend on the target
+        if not self._standalone:
+            await self._meta.wait_for(lambda: name in account.streams, timeout_s=TARGET_WAIT_S)
+        target = account.streams.get(name)
+        check_target(name, target.config if target else None)

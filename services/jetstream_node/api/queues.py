@@ -1,0 +1,103 @@
+"""Bounded queues of API requests, which share the control plane fairly between accounts."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Final, Generic, TypeVar
+
+import trio
+
+from services.jetstream_node.streams.advisories import Advisory
+from services.jetstream_node.transport.publisher import Publisher
+from services.shared.telemetry.log import Logger
+
+T = TypeVar("T")
+
+STARTS_PER_TURN: Final = 4
+QUEUE_BYTES_MAX: Final = 64 << 20
+REPORT_INTERVAL_S: Final = 1.0
+
+
+class RequestQueue(Generic[T]):
+    """One account's unanswered requests of one kind.
+
+    Each queue starts a few requests per turn of the event loop, so a long queue does not delay the others. The number
+    of started requests has no limit of its own: those that wait for a leader must not block those of other streams.
+    """
+
+    def __init__(self, nursery: trio.Nursery, start: Callable[[T], None]) -> None:
+        self._nursery = nursery
+        self._start = start
+        self._waiting: deque[T] = deque()
+        self._count = 0
+        self._bytes = 0
+
+    def offer(self, request: T, *, size_bytes: int, limit: int) -> bool:
+        """Add a request, or return False if the queue is full. Requests start in the order of their arrival."""
+        if self._count >= limit or self._bytes >= QUEUE_BYTES_MAX:
+            return False
+        self._count += 1
+        self._bytes += size_bytes
+        if not self._waiting and self._count <= STARTS_PER_TURN:
+            self._start(request)
+            return True
+        if not self._waiting:
+            self._nursery.start_soon(self._drain)
+        self._waiting.append(request)
+        return True
+
+    def finish(self, *, size_bytes: int) -> None:
+        """Release the space of a request that has been handled."""
+        self._count -= 1
+        self._bytes -= size_bytes
+
+    async def _drain(self) -> None:
+        while self._waiting:
+            await trio.lowlevel.checkpoint()
+            for _ in range(min(STARTS_PER_TURN, len(self._waiting))):
+                self._start(self._waiting.popleft())
+
+
+class OverloadReporter:
+    """Reports unserved requests in the log and in an advisory, at most once per interval."""
+
+    def __init__(self, publisher: Publisher, log: Logger, *, server: str) -> None:
+        self._publisher = publisher
+        self._log = log
+        self._server = server
+        self._rejected: Counter[str] = Counter()
+        self._dropped = 0
+        self._changed = trio.Event()
+
+    def on_rejected(self, account: str) -> None:
+        """Record a request that found its queue full."""
+        self._rejected[account] += 1
+        self._changed.set()
+
+    def on_dropped(self, total: int) -> None:
+        """Record how many messages the engine has dropped since its start, before they could reach a queue."""
+        if total > self._dropped:
+            self._dropped = total
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        reported = 0
+        while True:
+            await self._changed.wait()
+            self._changed = trio.Event()
+            dropped, reported = self._dropped - reported, self._dropped
+            for account, count in self._rejected.items():
+                self._log.warn(f"JetStream API queue limit reached, rejected {count} requests of account {account}")
+            if dropped:
+                self._log.warn(f"JetStream API dropped {dropped} requests that arrived too fast to be rejected")
+            if self._publisher.system is not None:
+                advisory = Advisory(
+                    subject="$JS.EVENT.ADVISORY.API.LIMIT_REACHED",
+                    kind="api_limit_reached",
+                    payload={"server": self._server, "dropped": self._rejected.total() + dropped},
+                )
+                self._publisher.advise(self._publisher.system, advisory)
+            self._rejected.clear()
+            await trio.sleep(REPORT_INTERVAL_S)

@@ -1,0 +1,90 @@
+"""Default and inherited values of a consumer configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.jetstream_node.schema.consumer_config import ConsumerConfig
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.config.options.jetstream import JetStreamLimits
+from services.shared.wire.jetstream_errors import ErrorCode
+
+SECOND_NS: Final = 1_000_000_000
+ACK_WAIT_NS: Final = 30 * SECOND_NS
+DEFAULT_MAX_ACK_PENDING: Final = 1000
+DEFAULT_MAX_WAITING: Final = 512
+EPHEMERAL_INACTIVE_NS: Final = 5 * SECOND_NS
+PIN_TIMEOUT_NS: Final = 120 * SECOND_NS
+_MINIMUMS: Final = {
+    "max_deliver": -1,
+    "max_waiting": 0,
+    "max_ack_pending": -1,
+    "max_batch": 0,
+    "max_expires": 0,
+    "max_bytes": 0,
+    "idle_heartbeat": 0,
+    "inactive_threshold": 0,
+    "priority_timeout": 0,
+}
+
+
+class _Adjustment(Struct, frozen=True):
+    """A value that the client may not expect. A pedantic request fails with `error` instead."""
+
+    field: str
+    value: int
+    error: str
+
+
+def apply_defaults(
+    config: ConsumerConfig, *, stream: StreamConfig, limits: JetStreamLimits, pedantic: bool
+) -> ConsumerConfig:
+    """Fill in unset fields. Raise ApiError if the request is `pedantic` and a value is corrected or inherited."""
+    if config.ack_wait == 0 and config.ack_policy in ("all", "explicit"):
+        config = replace(config, ack_wait=ACK_WAIT_NS)
+    for adjustment in _iter_adjustments(config, stream, limits):
+        if pedantic:
+            raise ApiError(ErrorCode.PEDANTIC, f"pedantic mode: {adjustment.error}")
+        config = replace(config, **{adjustment.field: adjustment.value})
+    if config.max_deliver == 0:
+        config = replace(config, max_deliver=-1)
+    if config.max_waiting == 0 and not config.deliver_subject:
+        config = replace(config, max_waiting=DEFAULT_MAX_WAITING)
+    if config.max_ack_pending == 0 and stream.consumer_limits.max_ack_pending < 0:
+        config = replace(config, max_ack_pending=stream.consumer_limits.max_ack_pending)
+    if config.max_ack_pending == 0 and config.ack_policy != "none":
+        is_limited = 0 < limits.max_ack_pending < DEFAULT_MAX_ACK_PENDING
+        config = replace(config, max_ack_pending=limits.max_ack_pending if is_limited else DEFAULT_MAX_ACK_PENDING)
+    if config.priority_timeout == 0 and config.priority_policy == "pinned_client":
+        config = replace(config, priority_timeout=PIN_TIMEOUT_NS)
+    if config.ack_policy == "flow_control" and not pedantic:
+        config = replace(config, flow_control=True, idle_heartbeat=SECOND_NS)
+    return config
+
+
+def _iter_adjustments(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamLimits) -> Iterator[_Adjustment]:
+    for field, minimum in _MINIMUMS.items():
+        if getattr(config, field) < minimum:
+            yield _Adjustment(field, minimum, f"{field} must {'be set to -1' if minimum else 'not be negative'}")
+    if config.backoff and config.ack_wait != config.backoff[0]:
+        yield _Adjustment("ack_wait", config.backoff[0], "first backoff value has to equal batch AckWait")
+    for field in ("max_ack_pending", "inactive_threshold"):
+        inherited = getattr(stream.consumer_limits, field)
+        if inherited > 0 and max(getattr(config, field), _MINIMUMS[field]) == 0:
+            yield _Adjustment(field, inherited, f"{field} must be set if it's configured in stream limits")
+    if config.max_batch <= 0 < limits.max_request_batch and not config.deliver_subject:
+        error = "max_request_batch must be set if it's JetStream limits are set"
+        yield _Adjustment("max_batch", limits.max_request_batch, error)
+
+
+def apply_ephemeral_default(config: ConsumerConfig, existing: ConsumerConfig | None) -> ConsumerConfig:
+    """Give an ephemeral consumer its inactive threshold. An update that only omits `durable_name` starts none."""
+    is_permanent = existing is not None and (existing.durable_name or not existing.inactive_threshold)
+    if config.durable_name or config.inactive_threshold or is_permanent:
+        return config
+    return replace(config, inactive_threshold=EPHEMERAL_INACTIVE_NS)

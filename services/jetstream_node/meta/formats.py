@@ -1,0 +1,26 @@
+"""Decides which stored format the cluster writes, and which features need a newer one (docs/formats.md)."""
+
+from __future__ import annotations
+
+from services.jetstream_node.meta.state_machine import MetaStateMachine
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.shared.wire.jetstream_errors import ErrorCode
+
+
+def require_format(machine: MetaStateMachine, version: int, feature: str) -> None:
+    """Raise ApiError unless the cluster was finalized at `version` or later."""
+    if machine.store_format < version:
+        raise ApiError(
+            ErrorCode.API_LEVEL_REQUIRED,
+            f"stored format {version} is required for {feature}, but format {machine.store_format} is in use; "
+            "finalize the upgrade",
+        )
+
+
+def check_stream_format(machine: MetaStateMachine, config: StreamConfig) -> None:
+    """Raise ApiError if the configuration uses a feature that the finalized format cannot store."""
+    if config.allow_msg_schedules:
+        require_format(machine, 2, "message schedules")
+    if any(origin is not None and origin.consumer.name for origin in (config.mirror, *config.sources)):
+        require_format(machine, 2, "sourcing from an existing consumer")

@@ -1,0 +1,115 @@
+"""Subscribes this node's replicas to direct gets, under their own name and that of a mirror's origin (ADR-0031)."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.storage import queries
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.registry import Account, Registry
+from services.jetstream_node.streams.staging import is_staged
+from services.jetstream_node.streams.stale_reads import allows_stale_reads
+from services.jetstream_node.streams.subjects import Subscription, api_prefixes
+from services.shared.engine.streams import DIRECT_GET, GROUP_BITS
+
+QUEUE: Final = "_sys_"
+CAUGHT_UP_LAG: Final = 10
+"""A mirror starts to answer for its origin when it lacks fewer messages than this."""
+POLL_MIN_S: Final = 0.05
+POLL_MAX_S: Final = 2.0
+"""Bounds of the growing interval at which a mirror's lag is checked."""
+
+
+class _Reader:
+    """A replica that may answer."""
+
+    __slots__ = ("has_caught_up", "is_leader", "is_polled", "subscriptions")
+
+    def __init__(self) -> None:
+        self.subscriptions: set[Subscription] = set()
+        self.is_leader = False
+        self.is_polled = False
+        self.has_caught_up = False
+
+
+class DirectGetSubscriptions:
+    """Keeps the direct get subscriptions in line with the replicas and their configuration."""
+
+    def __init__(self, store: StreamStore, registry: Registry, *, domain: str) -> None:
+        self._store = store
+        self._registry = registry
+        self._domain = domain
+        self._readers: dict[int, _Reader] = {}
+
+    def offer(self, group: int, nursery: trio.Nursery, *, is_leader: bool) -> None:
+        """Let a replica answer as far as its stream's current configuration allows."""
+        reader = self._readers.setdefault(group, _Reader())
+        reader.is_leader = is_leader
+        self._resubscribe(group, reader)
+        if not reader.is_polled and self._awaits_catch_up(group, reader):
+            reader.is_polled = True
+            nursery.start_soon(self._poll_mirror, group, reader)
+
+    def withdraw(self, group: int) -> None:
+        """Stop a replica from receiving requests."""
+        reader = self._readers.pop(group, None)
+        if reader is not None and reader.subscriptions:
+            self._store.unsubscribe(sorted(reader.subscriptions))
+
+    def recheck_mirrors(self) -> None:
+        """Update the mirrors after a stream has started or stopped forbidding stale reads."""
+        for group, reader in self._readers.items():
+            if reader.has_caught_up:
+                self._resubscribe(group, reader)
+
+    def _resubscribe(self, group: int, reader: _Reader) -> None:
+        wanted: set[Subscription] = set()
+        if (registered := self._registry.by_group.get(group)) is not None:
+            account, stream = registered
+            wanted = {
+                (account.number, f"{prefix}DIRECT.GET.{name}{suffix}", QUEUE, group << GROUP_BITS | DIRECT_GET)
+                for name in _served_names(account, stream.config, has_caught_up=reader.has_caught_up)
+                for prefix in api_prefixes(self._domain)
+                for suffix in ("", ".>")
+            }
+        if wanted != reader.subscriptions:
+            self._store.unsubscribe(sorted(reader.subscriptions - wanted))
+            self._store.subscribe(sorted(wanted - reader.subscriptions))
+            reader.subscriptions = wanted
+
+    def _awaits_catch_up(self, group: int, reader: _Reader) -> bool:
+        """Return whether this node leads a mirror that is yet to answer for its origin. Followers know no lag."""
+        _, stream = self._registry.by_group.get(group, (None, None))
+        if stream is None or self._readers.get(group) is not reader:
+            return False
+        is_direct_mirror = stream.config.mirror is not None and stream.config.mirror_direct
+        return is_direct_mirror and reader.is_leader and not reader.has_caught_up
+
+    async def _poll_mirror(self, group: int, reader: _Reader) -> None:
+        delay_s = POLL_MIN_S
+        while self._awaits_catch_up(group, reader):
+            await trio.sleep(delay_s)
+            delay_s = min(2 * delay_s, POLL_MAX_S)
+            with suppress(ApiError):  # removed concurrently
+                views = (await self._store.query(group, queries.Sources())).sources
+                reader.has_caught_up = any(view.seq and view.active >= 0 and view.lag < CAUGHT_UP_LAG for view in views)
+        reader.is_polled = False
+        if self._readers.get(group) is reader:
+            self._resubscribe(group, reader)
+
+
+def _served_names(account: Account, config: StreamConfig, *, has_caught_up: bool) -> list[str]:
+    """Return the stream names under which a replica answers."""
+    if is_staged(config):
+        return []
+    names = [config.name] if config.allow_direct else []
+    if config.mirror is not None and config.mirror_direct and has_caught_up and allows_stale_reads(config):
+        origin = account.streams.get(config.mirror.name)
+        if origin is None or allows_stale_reads(origin.config):
+            names.append(config.mirror.name)
+    return names

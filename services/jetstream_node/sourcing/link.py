@@ -1,0 +1,186 @@
+"""Keeps one mirror or source connected to its origin."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+from msgspec.structs import replace
+
+from services.jetstream_node.schema.encoding import to_json
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.sourcing.origin_client import NoResponseError, OriginClient, OriginConsumer
+from services.jetstream_node.storage import commands, queries
+from services.jetstream_node.storage.queries import SourceView
+from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.streams.sources import canonicalize, format_label
+from services.shared.engine.streams import GROUP_BITS, SOURCED
+from services.shared.telemetry.log import Logger
+from services.shared.wire.jetstream_errors import ErrorCode
+
+REQUEST_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0, 15.0)
+"""Timeouts of successive attempts. The first is short, because an origin that is starting may miss the request."""
+STALL_TIMEOUT_S: Final = 10.0
+GAP_DELAY_S: Final = 0.25
+"""Delay before reconnecting, in which the origin learns that the previous subscription has ended."""
+BACKOFF_MIN_S: Final = 10.0
+BACKOFF_MAX_S: Final = 120.0
+TRANSIENT_BACKOFF_MIN_S: Final = 1.0
+TRANSIENT_BACKOFF_MAX_S: Final = 10.0
+_TRANSIENT: Final = (ErrorCode.UNAVAILABLE, ErrorCode.CONSUMER_NAME_IN_USE)
+"""An election, or a durable consumer that is still bound to the previous leader."""
+_JITTER: Final = (0.9, 1.1)
+_SECOND_NS: Final = 1e9
+
+
+class Link:
+    """Opens a consumer on the origin, and opens it again after a gap, a stall or a rejected message.
+
+    `number` identifies the link in the stream worker's notifications.
+    """
+
+    def __init__(self, number: int, origin: OriginClient, store: StreamStore, log: Logger) -> None:
+        self.number: Final = number
+        self.origin = origin
+        self.connected: Final = trio.Event()
+        self._has_durable = False
+        self._store = store
+        self._log = log
+        self._group = origin.stream.group
+        self._error: JsonObject | None = None
+        self._logged = ""
+        self._gap = trio.Event()
+        self._retry = trio.Event()
+        self._scope = trio.CancelScope()
+
+    def cancel(self) -> None:
+        """End `run`."""
+        self._scope.cancel()
+
+    def on_gap(self) -> None:
+        """Reconnect, because the stream missed or rejected a message."""
+        self._gap.set()
+
+    @property
+    def may_own_durable(self) -> bool:
+        """Whether the origin may keep a consumer for this link until it is deleted."""
+        is_missing = self._error is not None and self._error["err_code"] == ErrorCode.STREAM_NOT_FOUND
+        is_known = self.connected.is_set() or is_missing
+        return not self.origin.source.consumer.name and (self._has_durable or not is_known)
+
+    def update(self, origin: OriginClient) -> bool:
+        """Continue as `origin` after a stream update, or return false if that needs another consumer."""
+        if origin.consumer_name != self.origin.consumer_name:
+            old, new = (
+                replace(each.source, opt_start_seq=0, opt_start_time="", given_keys={})
+                for each in (self.origin, origin)
+            )
+            if old != new or origin.is_mirror != self.origin.is_mirror or self.may_own_durable:
+                return False
+            self.origin = origin
+        self._retry.set()  # the new configuration may admit a rejected message
+        return True
+
+    def warn(self, text: str) -> None:
+        """Log a problem, unless it repeats the previous one."""
+        if text != self._logged:
+            self._logged, origin = text, self.origin
+            self._log.warn(
+                f"JetStream: stream '{origin.account.name} > {origin.stream.name}', origin '{origin.source.name}': {text}"
+            )
+
+    def build_info(self, states: Sequence[SourceView]) -> JsonObject:
+        """Build this link's entry in stream info."""
+        state, encoded = self._find(states) or SourceView(), to_json(canonicalize(self.origin.source))
+        error = self._error or state.error
+        if self.origin.is_mirror and not (error or self.connected.is_set()):
+            encoded.pop("filter_subject", None)  # nats-server reports it once it has asked for the consumer
+        return {
+            "name": self.origin.source.name,
+            "lag": state.lag,
+            **({"seq": state.seq} if state.seq and not self.origin.is_mirror else {}),
+            "active": state.active,
+            **{key: encoded[key] for key in ("external", "filter_subject", "subject_transforms") if key in encoded},
+            **({"error": error} if error else {}),
+        }
+
+    async def run(self, enabled: trio.Event) -> None:
+        """Connect once `enabled` is set, and stay connected until cancelled."""
+        with self._scope:
+            await enabled.wait()
+            backoff_s = 0.0
+            while True:
+                self._retry = trio.Event()
+                try:
+                    rejection = await self._consume(await self._open())
+                except ApiError as error:
+                    self._error = error.to_json()
+                    self.warn(f"cannot set up the consumer: {error.description!r}")
+                    backoff_s = _next_backoff(backoff_s, is_transient=error.err_code in _TRANSIENT)
+                    await trio.sleep(backoff_s * random.uniform(*_JITTER))
+                    continue
+                if rejection:
+                    self.warn(f"cannot store the next message: {rejection}")
+                    backoff_s = _next_backoff(backoff_s, is_transient=True)
+                    with trio.move_on_after(backoff_s):
+                        await self._retry.wait()
+                else:
+                    backoff_s, self._logged = 0.0, ""
+                await trio.sleep(GAP_DELAY_S)
+
+    async def _open(self) -> OriginConsumer:
+        for timeout_s in REQUEST_TIMEOUTS_S:
+            try:
+                return await self.origin.open_consumer(await self._query_state(), timeout_s=timeout_s)
+            except NoResponseError:
+                continue
+        raise NoResponseError
+
+    async def _consume(self, consumer: OriginConsumer) -> str:
+        """Receive until the consumer must be reopened. Return why the stream rejected a message, if it did."""
+        self._gap = trio.Event()
+        self._has_durable |= consumer.takes_acks
+        attach = commands.AttachSource(
+            link=self.number,
+            key=(await self._query_state()).key,
+            deliver=consumer.deliver,
+            identity=consumer.identity,
+            label=format_label(self.origin.source),
+            after_seq=consumer.after_seq,
+            takes_acks=consumer.takes_acks,
+        )
+        await self._store.execute(self._group, attach)
+        subscriptions = [(self.origin.account.number, consumer.deliver, "", self._group << GROUP_BITS | SOURCED)]
+        self._store.subscribe(subscriptions)
+        try:
+            self._error = None
+            self.connected.set()
+            idle_s = 0.0
+            while True:
+                with trio.move_on_after(STALL_TIMEOUT_S - idle_s):
+                    await self._gap.wait()
+                state = await self._query_state()
+                idle_s = state.active / _SECOND_NS
+                if self._gap.is_set() or not 0 <= idle_s < STALL_TIMEOUT_S:
+                    return str(state.error["description"]) if state.error else ""
+        finally:
+            self._store.unsubscribe(subscriptions)
+
+    def _find(self, states: Sequence[SourceView]) -> SourceView | None:
+        return next((state for state in states if state.config == self.origin.source), None)
+
+    async def _query_state(self) -> SourceView:
+        query = queries.Sources(self.origin.source.name)
+        state = self._find((await self._store.query(self._group, query)).sources)
+        if state is None:
+            raise ApiError(ErrorCode.UNAVAILABLE, "the stream is being updated")
+        return state
+
+
+def _next_backoff(previous_s: float, *, is_transient: bool) -> float:
+    if is_transient:
+        return min(max(2 * previous_s, TRANSIENT_BACKOFF_MIN_S), TRANSIENT_BACKOFF_MAX_S)
+    return min(max(2 * previous_s, BACKOFF_MIN_S), BACKOFF_MAX_S)

@@ -1,0 +1,178 @@
+"""Creates, resets and deletes the consumer of one mirror or source through the origin's JetStream API."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+import trio
+from msgspec import Struct
+
+from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.stream_config import StreamSource
+from services.jetstream_node.sourcing.consumer_request import (
+    build_consumer_request,
+    format_api_subject,
+    format_consumer_name,
+)
+from services.jetstream_node.sourcing.identity import build_identity_header, parse_identity
+from services.jetstream_node.storage.queries import SourceView
+from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.sources import list_sources
+from services.jetstream_node.streams.subjects import short_hash
+from services.jetstream_node.transport.requester import Requester, generate_token
+from services.shared.wire.jetstream_errors import ErrorCode
+
+_SOURCING_UNSUPPORTED: Final = (ErrorCode.INVALID_JSON, ErrorCode.API_LEVEL_REQUIRED)
+"""Error codes returned by older servers that do not support sourcing consumers."""
+_STORAGE_DIFFERS: Final = "storage type can not be updated"
+
+
+class NoResponseError(ApiError):
+    """The origin did not respond in time."""
+
+    def __init__(self) -> None:
+        super().__init__(ErrorCode.UNAVAILABLE, "no response from the origin stream")
+
+
+class OriginConsumer(Struct, frozen=True, kw_only=True):
+    """A consumer that starts to deliver once `deliver` has a subscriber."""
+
+    deliver: str
+    identity: str
+    after_seq: int
+    """The origin sequence before its first delivery; 0 if unknown."""
+    takes_acks: bool
+
+
+class _Error(Struct, frozen=True):
+    code: int = 500
+    err_code: int = 0
+    description: str = ""
+
+
+class _Config(Struct, frozen=True):
+    ack_policy: str = ""
+
+
+class _Delivered(Struct, frozen=True):
+    consumer_seq: int = 0
+    stream_seq: int = 0
+
+
+class _Body(Struct, frozen=True):
+    error: _Error | None = None
+    config: _Config | None = None
+    delivered: _Delivered = _Delivered()
+
+
+class _Response(Struct, frozen=True):
+    body: _Body
+    identity: str
+
+
+class OriginClient:
+    """Sends the requests of one mirror or source. Methods raise ApiError."""
+
+    def __init__(
+        self, requester: Requester, account: Account, stream: Stream, source: StreamSource, *, domain: str
+    ) -> None:
+        self.account: Final = account
+        self.stream: Final = stream
+        self.source: Final = source
+        self.is_mirror: Final = stream.config.mirror is not None
+        self.consumer_name: Final = format_consumer_name(stream, source, account=account.name, domain=domain)
+        self._requester = requester
+        self._domain = domain
+        self._supports_sourcing = True
+        self._in_memory = False
+
+    async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
+        """Return a consumer that delivers at least the messages after `progress`."""
+        if self.source.consumer.name:
+            return await self._reset(progress.identity, timeout_s)
+        last_seq, identity = progress.seq, progress.identity
+        while True:
+            try:
+                return await self._create(last_seq, identity, timeout_s)
+            except ApiError as error:
+                if self._supports_sourcing and error.err_code in _SOURCING_UNSUPPORTED:
+                    self._supports_sourcing = False
+                elif not self._in_memory and error.description == _STORAGE_DIFFERS:
+                    self._in_memory = True
+                elif identity and error.err_code == ErrorCode.STREAM_IDENTITY_MISMATCH:
+                    last_seq, identity = 0, ""
+                else:
+                    raise
+
+    def is_configured(self) -> bool:
+        """Return whether the stream, or a new one of the same name, uses this consumer now."""
+        stream = self.account.streams.get(self.stream.name)
+        return stream is not None and any(
+            format_consumer_name(stream, source, account=self.account.name, domain=self._domain) == self.consumer_name
+            for source in list_sources(stream.config)
+        )
+
+    async def delete_consumer(self, *, timeout_s: float) -> None:
+        """Delete the durable consumer, if the origin has one."""
+        try:
+            await self._request(format_api_subject(self.source, "DELETE", self.consumer_name), b"", b"", timeout_s)
+        except ApiError as error:
+            if error.err_code not in (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND):
+                raise
+
+    async def _create(self, last_seq: int, identity: str, timeout_s: float) -> OriginConsumer:
+        request = build_consumer_request(
+            self.stream,
+            self.source,
+            last_seq=last_seq,
+            identity=identity,
+            account=self.account.name,
+            domain=self._domain,
+            token=generate_token(),
+            supports_sourcing=self._supports_sourcing,
+            in_memory=self._in_memory,
+        )
+        response = await self._request(request.subject, request.headers, request.encode(), timeout_s)
+        return self._describe(response, request.config.deliver_subject, identity)
+
+    async def _reset(self, identity: str, timeout_s: float) -> OriginConsumer:
+        subject = format_api_subject(self.source, "RESET", self.source.consumer.name)
+        response = await self._request(subject, build_identity_header(identity), b"", timeout_s)
+        consumer = self._describe(response, self.source.consumer.deliver_subject, identity)
+        if not consumer.takes_acks:
+            raise ApiError(ErrorCode.MIRROR_NEEDS_FLOW_ACK if self.is_mirror else ErrorCode.SOURCE_NEEDS_FLOW_ACK)
+        return consumer
+
+    def _describe(self, response: _Response, deliver: str, known_identity: str) -> OriginConsumer:
+        config, delivered = response.body.config, response.body.delivered
+        if config is None:
+            raise self._invalid_response()
+        return OriginConsumer(
+            deliver=deliver,
+            identity="" if self.is_mirror else response.identity or known_identity,
+            after_seq=0 if delivered.consumer_seq else delivered.stream_seq,
+            takes_acks=config.ack_policy == "flow_control",
+        )
+
+    async def _request(self, subject: str, headers: bytes, body: bytes, timeout_s: float) -> _Response:
+        deadline = trio.current_time() + timeout_s
+        consumer = self.source.consumer.name or self.consumer_name
+        scope = f"{self._domain or '_'}.{short_hash(self.account.name)}.{self.source.name}.{consumer}"
+        message = await self._requester.request_message(
+            self.account.number, subject, body, headers=headers, timeout_s=timeout_s, inbox_scope=scope
+        )
+        if message is None or not message.payload:
+            await trio.sleep_until(deadline)  # "no responders" arrives at once
+            raise NoResponseError
+        try:
+            decoded = msgspec.json.decode(message.payload, type=_Body)
+        except (msgspec.DecodeError, UnicodeError, RecursionError):
+            raise self._invalid_response() from None
+        if error := decoded.error:
+            raise ApiError(error.err_code, error.description, code=error.code)
+        return _Response(decoded, parse_identity(message.headers) or "")
+
+    def _invalid_response(self) -> ApiError:
+        err_code = ErrorCode.MIRROR_SETUP_FAILED if self.is_mirror else ErrorCode.SOURCE_SETUP_FAILED
+        return ApiError(err_code, "invalid consumer create response")

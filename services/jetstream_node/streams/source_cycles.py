@@ -1,0 +1,117 @@
+"""Detects cycles of mirrors and sources within an account.
+
+Streams may source each other if their filters keep a message from returning, as when each takes only the subjects that
+are published to the other.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
+from graphlib import CycleError, TopologicalSorter
+from typing import Final
+
+from msgspec import Struct
+
+from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource, SubjectTransformConfig
+from services.jetstream_node.streams.sources import list_sources
+from services.shared.subjects.tokens import covers, overlap
+from services.shared.subjects.transform import local_filter
+
+_FLOWS_MAX: Final = 10_000
+"""Bounds the search. Streams that source each other in more ways than this count as a cycle."""
+_SPLITS_TOKEN: Final = re.compile(r"(?i)\{\{\s*(split|slice).*")
+
+
+class _Edge(Struct, frozen=True):
+    """One mirror or source of the stream `destination`."""
+
+    destination: StreamConfig
+    source: StreamSource
+
+
+class _Flow(Struct, frozen=True):
+    """The messages in `stream` that match `subjects`."""
+
+    stream: str
+    subjects: str
+
+
+def has_cycle(config: StreamConfig, find_config: Callable[[str], StreamConfig | None]) -> bool:
+    """Return whether the stream would be part of a cycle. `find_config` looks up the other streams by name."""
+    edges = _collect_upstream(config, find_config)
+    return any(map(_takes_own_messages, edges[config.name])) or _circulates(config.name, edges)
+
+
+def _collect_upstream(
+    config: StreamConfig, find_config: Callable[[str], StreamConfig | None]
+) -> dict[str, list[_Edge]]:
+    """Return the edges that lead to the stream, directly or not, by the name of their origin."""
+    edges = defaultdict[str, list[_Edge]](list, {config.name: []})
+    pending = [config]
+    while pending:
+        destination = pending.pop()
+        for source in list_sources(destination):
+            if source.external.api:
+                continue
+            if source.name not in edges and (origin := find_config(source.name)):
+                pending.append(origin)
+            edges[source.name].append(_Edge(destination, source))
+    return edges
+
+
+def _takes_own_messages(edge: _Edge) -> bool:
+    """The edge that closes a ring needs a `filter_subject` that excludes its own stream's subjects."""
+    wanted, config = edge.source.filter_subject, edge.destination
+    return config.mirror is not None or not wanted or any(overlap(wanted, subject) for subject in config.subjects)
+
+
+def _circulates(stream: str, edges: Mapping[str, list[_Edge]]) -> bool:
+    """Return whether a subject passes the filters and transforms of a ring any number of times."""
+    graph: dict[_Flow, set[_Flow]] = {}
+    pending = {_Flow(stream, ">")}
+    while pending and len(graph) < _FLOWS_MAX:
+        flow = pending.pop()
+        graph[flow] = {
+            _Flow(edge.destination.name, subjects)
+            for edge in edges[flow.stream]
+            for subjects in _follow(flow.subjects, edge)
+        }
+        pending.update(successor for successor in graph[flow] if successor not in graph)
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError:
+        return True
+    return bool(pending)
+
+
+def _follow(subjects: str, edge: _Edge) -> Iterator[str]:
+    """Yield filters that cover the subjects under which the destination stores messages on `subjects`."""
+    own = edge.destination.subject_transform
+    for transform in edge.source.subject_transforms or [SubjectTransformConfig(src=edge.source.filter_subject)]:
+        for mapped in _map(subjects, transform):
+            if own is not None:
+                yield from _map(mapped, own)
+            if own is None or not covers(own.src or ">", mapped):
+                yield mapped
+
+
+def _map(subjects: str, transform: SubjectTransformConfig) -> Iterator[str]:
+    wanted = transform.src or ">"
+    if not overlap(subjects, wanted):
+        return
+    if transform.dest in ("", wanted):
+        yield _intersect(subjects, wanted)
+    else:
+        yield local_filter(_SPLITS_TOKEN.sub(">", transform.dest))
+
+
+def _intersect(one: str, other: str) -> str:
+    """Return the filter for the subjects that match two overlapping filters."""
+    left, right, common = one.split("."), other.split("."), list[str]()
+    for index, (mine, theirs) in enumerate(zip(left, right, strict=False)):
+        if ">" in (mine, theirs):
+            return ".".join(common + (right if mine == ">" else left)[index:])
+        common.append(theirs if mine == "*" else mine)
+    return ".".join(common)

@@ -1,0 +1,33 @@
+"""Install what the engine needs for account message traces and for the identity of JetStream API clients."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from services.router.auth.directory import ListenerKind
+from services.router.connections.connect_handler import RouterConfig
+from services.shared.accounts.registry import AccountNumbers
+from services.shared.config.options.accounts import AccountTrace
+from services.shared.config.options.node import Options
+from services.shared.engine.forwarding import EngineControl
+
+
+def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:
+    """Return the trace settings of the accounts that have a destination."""
+    return {account.name: account.trace for account in options.accounts if account.trace is not None}
+
+
+def install_tracing(
+    engine: EngineControl, numbers: AccountNumbers, config: RouterConfig, *, before: Mapping[str, AccountTrace]
+) -> None:
+    """Install the node's names and the trace destinations that changed. The accounts must already be installed."""
+    system = config.directory.system_account
+    engine.set_local_server(
+        name=config.server_name,
+        cluster=config.templates[ListenerKind.CLIENT].cluster,
+        system_account=None if system is None else numbers.number(system),
+    )
+    for name in before.keys() | config.traces.keys():
+        if (trace := config.traces.get(name)) != before.get(name):
+            destination = None if trace is None else (trace.destination.encode(), trace.sampling)
+            engine.set_trace_destination(numbers.number(name), destination)

@@ -1,0 +1,1 @@
+"""`natsfleet redrive`: sends dead letters back to their origin streams."""

@@ -1,0 +1,74 @@
+"""One pass over a dead letter stream. A letter is deleted only after its origin has stored it."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import msgspec
+
+from services.shared.wire.jetstream_errors import ErrorCode
+from services.tools.command import CommandError, progress
+from services.tools.migrate.api import ApiError, JetStream, StreamInfo
+from services.tools.redrive.letters import Letter, Selection, StoredMessage, parse_letter
+from services.tools.redrive.sender import RejectedError, Sender
+
+
+class _GetResponse(msgspec.Struct, frozen=True):
+    message: StoredMessage
+
+
+class Redrive:
+    """Sends back the selected letters that `stream` held at the start, so a message that fails again is not resent."""
+
+    def __init__(self, api: JetStream, sender: Sender, *, stream: StreamInfo, selection: Selection) -> None:
+        self._api = api
+        self._sender = sender
+        self._stream = stream
+        self._selection = selection
+
+    async def run(self, *, dry_run: bool, keep: bool) -> None:
+        """Raise CommandError at the end if a letter could not be sent."""
+        name = self._stream.name
+        if self._stream.config.get("deny_delete") and not keep:
+            raise CommandError(f"{name} does not allow deletes, so every run would resend its letters; see --keep")
+        verb, sent, skipped = "would send" if dry_run else "sent", 0, 0
+        async for letter in self._letters():
+            try:
+                publish = await self._sender.prepare(letter)
+                if not dry_run:
+                    await self._sender.send(publish)
+            except RejectedError as error:
+                progress(f"skipped {letter}: {error}")
+                skipped += 1
+                continue
+            progress(f"{verb} {letter}")
+            if not dry_run and not keep:
+                await self._delete(letter.message.seq)
+            sent += 1
+            if sent == self._selection.limit:
+                break
+        progress(f"{verb} {sent} message(s)")
+        if skipped:
+            raise CommandError(f"{skipped} message(s) cannot be sent and stay in {name}")
+
+    async def _letters(self) -> AsyncIterator[Letter]:
+        selection, end = self._selection, self._stream.state.last_seq
+        seq, last_seq = selection.first_seq, min(selection.last_seq or end, end)
+        while (message := await self._get(seq, next_by_subj=selection.subject)) and message.seq <= last_seq:
+            seq = message.seq + 1
+            if (letter := parse_letter(message)) is None:
+                progress(f"ignored {message.seq}: not a dead letter")
+            elif selection.includes(letter):
+                yield letter
+
+    async def _get(self, seq: int, *, next_by_subj: str = "") -> StoredMessage | None:
+        endpoint, body = f"STREAM.MSG.GET.{self._stream.name}", {"seq": seq, "next_by_subj": next_by_subj}
+        response = await self._api.find(_GetResponse, endpoint, body, missing=ErrorCode.MESSAGE_NOT_FOUND)
+        return response.message if response else None
+
+    async def _delete(self, seq: int) -> None:
+        try:
+            await self._api.call(f"STREAM.MSG.DELETE.{self._stream.name}", {"seq": seq, "no_erase": True})
+        except ApiError:
+            if await self._get(seq) is not None:  # otherwise a retry or another run has deleted it
+                raise

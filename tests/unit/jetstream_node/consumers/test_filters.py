@@ -1,0 +1,25 @@
+"""Bulk filter comparison, checked against the pairwise definitions."""
+
+from __future__ import annotations
+
+from itertools import combinations_with_replacement, permutations, product
+
+from services.jetstream_node.consumers.filters import any_overlap, has_redundant_filter
+from services.shared.subjects.tokens import covers, is_valid_subject, overlap
+
+
+def test_all_small_sets_match_pairwise_comparison() -> None:
+    subjects = (".".join(tokens) for length in (1, 2, 3) for tokens in product("ab*>", repeat=length))
+    for filters in combinations_with_replacement(filter(is_valid_subject, subjects), 3):
+        first, *rest = filters
+        assert has_redundant_filter(filters) == any(covers(*pair) for pair in permutations(filters, 2)), filters
+        expected = any(overlap(first, other) for other in rest)
+        assert any_overlap([first], rest) == any_overlap(rest, [first]) == expected, filters
+
+
+def test_large_sets_are_compared() -> None:
+    """A pairwise comparison of these would run for many minutes."""
+    by_region = [f"r{number}.*.new" for number in range(20_000)]
+    by_user = [f"*.u{number}.paid" for number in range(20_000)]
+    assert not has_redundant_filter(by_region + by_user)
+    assert not any_overlap(by_region, by_user)
