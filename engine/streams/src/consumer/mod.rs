@@ -316,6 +316,7 @@ impl Consumer {
         if !ctx.is_leader {
             self.leader.delivered_ns = ctx.time_ns;
         }
+        let mut removed = Vec::new();
         while let (Some(seq), Some(consumer_seq), Some(length)) = (rest.u64(), rest.u64(), rest.u32()) {
             for offset in 0..u64::from(length.min(RUN_MAX)) {
                 let (seq, consumer_seq) = (seq.wrapping_add(offset), consumer_seq.wrapping_add(offset));
@@ -323,13 +324,15 @@ impl Consumer {
                     self.position.pending.remove(seq);
                 }
                 if !self.position.apply_delivery(seq, consumer_seq, sent_ns, || exists(seq)) && is_v2 {
-                    self.position.advance_ack_floor(consumer_seq, seq);
+                    removed.push((consumer_seq, seq));
                 }
                 if self.config.ack_policy == AckPolicy::None {
                     released(seq);
                 }
             }
         }
+        // Only now is it known which later messages are pending.
+        removed.into_iter().for_each(|(consumer_seq, seq)| self.position.advance_ack_floor(consumer_seq, seq));
     }
 
     /// Notes the time of an ack that another replica received.

@@ -211,6 +211,21 @@ impl Consumers {
         });
     }
 
+    /// Moves the consumers that match a literal subject past the messages that its rollup has removed.
+    pub(crate) fn on_rolled_up<B: BlockStorage>(&mut self, subject: &[u8], store: &Store<B>) {
+        let totals = store.totals();
+        let first_match = store.subject_by_name(subject).map_or(totals.last_seq + 1, |subject| subject.first);
+        self.for_each_matching(subject, |consumer| {
+            let first_kept = match consumer.filter.subjects() {
+                [only] if **only == *subject => consumer.position.unacknowledged().fold(first_match, u64::min),
+                _ => totals.first_seq,
+            };
+            if consumer.ack_floor() + 1 < first_kept {
+                consumer.position.on_purged(first_kept);
+            }
+        });
+    }
+
     fn skip_purged(&mut self, first_kept: impl Fn(&Consumer) -> Option<u64>) {
         for consumer in self.list.values_mut() {
             let Some(first) = first_kept(consumer) else { continue };

@@ -232,6 +232,9 @@ impl Candidate<'_> {
                 _ => {}
             }
         }
+        if headers.schedules && self.staged.is_none() && config.num_replicas <= 1 && ctx.format >= Format::V2 {
+            check_message_size(&directives.rewrite(message), config)?; // with the added rollup header
+        }
         Ok(Admission::Accepted(directives))
     }
 

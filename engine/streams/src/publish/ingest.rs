@@ -200,7 +200,7 @@ fn roll_up(
         Rollup::Subject if has_wildcard(subject) => {
             contents.purge(&String::from_utf8_lossy(subject), 0, keep, ctx);
         }
-        Rollup::Subject => contents.trim_subject(subject, keep, ctx),
+        Rollup::Subject => contents.roll_up_subject(subject, keep, ctx),
         Rollup::All => {
             contents.remove_before(seq);
         }

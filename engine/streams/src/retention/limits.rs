@@ -21,11 +21,11 @@ impl<B: BlockStorage> Contents<B> {
         }
     }
 
-    /// Enforces the count and size limits after a configuration update.
+    /// Enforces the count and size limits after a configuration update. `discard: new` keeps what exceeds the totals.
     pub(crate) fn reconfigure(&mut self, ctx: &mut StreamContext<'_>) {
         self.expiry.restart_age_scan();
         self.enforce_per_subject(ctx);
-        if ctx.config.discard == Discard::Old || ctx.format >= Format::V2 {
+        if ctx.config.discard == Discard::Old {
             self.enforce_totals(ctx);
         }
     }
@@ -61,6 +61,14 @@ impl<B: BlockStorage> Contents<B> {
             if !self.remove(first, DELETED, ctx) {
                 return;
             }
+        }
+    }
+
+    /// Applies a rollup to a literal subject. As after a purge, consumers move past the removed messages.
+    pub(crate) fn roll_up_subject(&mut self, subject: &[u8], keep: u64, ctx: &mut StreamContext<'_>) {
+        self.trim_subject(subject, keep, ctx);
+        if ctx.format >= Format::V2 {
+            self.consumers.on_rolled_up(subject, &self.store);
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct Contents<B: BlockStorage> {
     recent_deliveries: RecentDeliveries,
     expiry: Expiry,
     schedules: ScheduleIndex,
-    /// The whole stream was purged at some time, so it reports a first sequence even if it never had a message.
+    /// The stream was purged while unreplicated, so it reports a first sequence even if it never had a message.
     was_purged: bool,
     loading: Loading,
     /// A message was erased since the last `take_erased`.
@@ -243,7 +243,7 @@ impl<B: BlockStorage> Contents<B> {
     pub(crate) fn purge(&mut self, filter: &str, seq: u64, keep: u64, ctx: &mut StreamContext<'_>) -> u64 {
         let totals = self.store.totals();
         if filter.is_empty() || filter == ">" {
-            self.was_purged |= (seq, keep) == (0, 0);
+            self.was_purged |= (seq, keep) == (0, 0) && ctx.config.num_replicas <= 1;
             let first_kept = match (seq, keep) {
                 (0, 0) => totals.last_seq + 1,
                 (0, keep) => match totals.messages.checked_sub(keep) {
