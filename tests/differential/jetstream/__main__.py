@@ -40,8 +40,9 @@ def _replay(pair: Pair, paths: list[Path]) -> bool:
     agrees = True
     for path in paths:
         differences = pair.run(decode(path.read_text()), CAREFUL)
-        print(f"{'DIFFERS' if differences else 'agrees'} {path}", *differences, sep="\n", flush=True)
-        agrees &= not differences
+        verdicts = [f"accepted as {one.accepted_as}" if one.accepted_as else "DIFFERS" for one in differences]
+        print(f"{', '.join(verdicts) or 'agrees'} {path}", *differences, sep="\n", flush=True)
+        agrees &= all(one.accepted_as for one in differences)
     return agrees
 
 
@@ -61,12 +62,17 @@ def _explore(pair: Pair, options: argparse.Namespace) -> bool:
         if (survey.confirmed and not options.survey) or time.monotonic() - start > options.seconds:
             break
     elapsed_s = time.monotonic() - start
-    for kind, signatures in (("confirmed", survey.confirmed), ("unstable", survey.unstable)):
+    for kind, signatures in {
+        "accepted": survey.accepted,
+        "confirmed": survey.confirmed,
+        "unstable": survey.unstable,
+    }.items():
         for signature, occurrences in signatures.most_common():
             print(f"{kind} {occurrences:4} {signature}")
     print(
         f"{count} sequences in {elapsed_s:.1f} s ({count / elapsed_s:.1f}/s), seed {options.seed}: "
-        f"{len(survey.confirmed)} distinct differences, {survey.unstable.total()} unstable"
+        f"{len(survey.confirmed)} distinct differences, {survey.unstable.total()} unstable, "
+        f"{survey.accepted.total()} ended at an accepted difference"
     )
     return not survey.confirmed and not any(signature.startswith("server failure") for signature in survey.unstable)
 

@@ -1,58 +1,202 @@
 """The accepted differences from nats-server. Every other difference is a finding.
 
-Three more are not generated, because the states diverge afterwards:
+`docs/compatibility.md` describes them for users. These are not generated at all:
 
 - An update to `"republish": {}`. nats-server accepts it and then stores each message endlessly; natsfleet rejects it.
 - `Nats-Expected-Last-Msg-Id` on a cluster. nats-server treats a mismatch as a write error and the stream stops responding.
   In a fast batch, nats-server continues a batch that allows no gaps.
 - A restart of all nodes with a replicated memory stream. Only natsfleet keeps the messages.
+- `no_hdr` in a direct get batch. nats-server counts the messages that it sent as pending.
 """
 
 from __future__ import annotations
 
+import re
+
 import msgspec
 
+from tests.differential.jetstream import situations
+from tests.differential.jetstream.differences import Difference
 from tests.differential.jetstream.operations import Json
+from tests.differential.jetstream.situations import History, Situation
+
+_POSITION = r"/(delivered|ack_floor)/"
+_DELIVERY = r' (reply|inbox#|push#)/[0#]: "<absent>" != '
+_TERMINATED = r'MSG_TERMINATED\S+: "<absent>" != '
 
 
 class Accepted(msgspec.Struct, frozen=True):
-    """`pattern` is a regular expression that is searched for in `Difference.signature`."""
+    """Applies in `situation`, if the regular expression `pattern` is found in `Difference.signature`."""
 
-    pattern: str
+    name: str
     reason: str
+    pattern: str
+    situation: Situation = situations.always
+
+    def explains(self, difference: Difference, history: History) -> bool:
+        """Return whether this entry covers the difference."""
+        return bool(re.search(self.pattern, difference.signature) and self.situation(history))
 
 
-ACCEPTED = (
+REPORTING = (
+    Accepted("version", "Each server reports its own version.", r"/metadata/_nats\.ver:"),
     Accepted(
-        r'^(pull|CONSUMER\.RESET) reply/0: "<absent>" != "503"',
-        "natsfleet answers a request to an unknown consumer with 503, where nats-server is silent.",
-    ),
-    Accepted(
-        r"^(?!ack )\S+ ADVISORY\.CONSUMER\.MSG_TERMINATED\S+/deliveries:",
-        "For a removed message, nats-server reports one redelivery too few.",
-    ),
-    Accepted(
-        r"/(mirror|sources/[#\d]+)/lag:",
-        "nats-server reports one message too few, and none of those that the stream has rejected.",
-    ),
-    Accepted(
-        r'/(mirror|sources/[#\d]+)/error: (null|"<absent>") != "\d+/(10054|10077|10109|10169|10172) ',
-        "nats-server retries a message that the stream cannot store without reporting the error.",
-    ),
-    Accepted(
-        r'/sources/[#\d]+/seq: "<absent>" != ',
-        "nats-server records no progress for a message that interest retention discards.",
-    ),
-    Accepted(r"/metadata/_nats\.ver:", "Each server reports its own version."),
-    Accepted(
-        r'/error: "400/10025 invalid JSON.* != "400/10025 invalid JSON',
+        "json_error",
         "The rest of the description comes from the JSON library.",
+        r'/error: "400/10025 invalid JSON.* != "400/10025 invalid JSON'
+        r'|/status: "400 Bad Request - (json:|invalid character|unexpected end).* != "400 Bad Request',
     ),
     Accepted(
-        r'/status: "400 Bad Request - (json:|invalid character|unexpected end).* != "400 Bad Request',
-        "The same, for pull requests.",
+        "unknown_consumer",
+        "natsfleet answers a request to an unknown consumer with 503, where nats-server is silent.",
+        r'^(pull|CONSUMER\.RESET) reply/0: "<absent>" != "503"',
+    ),
+    Accepted(
+        "removed_message_deliveries",
+        "For a removed message, nats-server reports one redelivery too few.",
+        r"^(?!ack )\S+ ADVISORY\.CONSUMER\.MSG_TERMINATED\S+/deliveries:",
+    ),
+    Accepted(
+        "sourcing_progress",
+        "nats-server's lag is one too low, and it reports no message that the stream rejects or discards.",
+        r'/(mirror|sources/[#\d]+)/(lag:|seq: "<absent>" != '
+        r'|error: (null|"<absent>") != "\d+/(10054|10077|10109|10169|10172) )',
+    ),
+    Accepted(
+        "stored_positions",
+        "With replicas or memory storage, nats-server counts filtered-out messages as delivered and starts the ack "
+        "floor at 0.",
+        _POSITION + "stream_seq:",
+        situations.keeps_positions_outside_files,
+    ),
+    Accepted(
+        "clustered_responses",
+        "A nats-server cluster responds differently from a standalone nats-server. natsfleet does not.",
+        "|".join(
+            [
+                r'"408 Request Timeout" != "404 No Messages"',  # the end of a `no_wait` pull
+                r'"404/\d+ \w+ not found" != "(412/10185|400/10025)',  # the order of checks
+                r"\.LIST reply/0/total:",  # with an offset beyond the end
+                r"^consumer\S* \S+/_nats\.req\.level:",  # after an update with an ignored `pause_until`
+                r"^(restart|stepdown) \S+/last_active:",
+            ]
+        ),
+        situations.is_clustered,
+    ),
+    Accepted(
+        "clustered_advisories",
+        "A nats-server cluster omits some advisories about consumers, and repeats others after an update.",
+        "|".join(
+            [
+                r'CONSUMER\.CREATED\.S#\.JS_\w+/0: "<absent>" !=',
+                r'^STREAM\.DELETE ADVISORY\.CONSUMER\.DELETED\S+ "<absent>" !=',
+                r'^consumer\S* ADVISORY\.CONSUMER\.CREATED\S+ "object" !=',
+                r'^(stream-update \S+UPDATED\.S#/#|(?!stream-update)\S+ \S+UPDATED\.S#/0): "object" !=',
+            ]
+        ),
+        situations.is_clustered,
+    ),
+    Accepted(
+        "replicated_memory_bytes",
+        "natsfleet also keeps a replicated memory stream on disk, and counts the stored size.",
+        r"/state/bytes:",
+        situations.has_replicated_memory_stream,
     ),
 )
+"""Only the reported value differs, so the comparison continues."""
+
+DIVERGING = (
+    Accepted(
+        "durable_update",
+        "nats-server gives a consumer that becomes durable an inactive threshold of 5 s.",
+        r'/config/inactive_threshold: # != "<absent>"',
+        situations.made_consumer_durable,
+    ),
+    Accepted(
+        "delivery_update",
+        "nats-server keeps the old deliver group, sampling or priority policy.",
+        rf"/push_bound:|METRIC\.CONSUMER\.ACK|Nats-Pin-Id|{_DELIVERY}",
+        situations.changed_delivery,
+    ),
+    Accepted(
+        "filter_update",
+        "After a filter change, nats-server misses new messages or the removal of pending ones.",
+        rf"/num_pending:|/state/messages:|{_DELIVERY}|{_TERMINATED}",
+        situations.changed_filter,
+    ),
+    Accepted(
+        "start_beyond_end",
+        "nats-server forgets such a start in a restart, and an interest stream keeps the messages before it.",
+        rf"/state/messages:|^restart \S+{_POSITION}",
+        situations.starts_beyond_the_end,
+    ),
+    Accepted(
+        "purge_by_subject",
+        "nats-server moves the ack floor past pending messages, and may not terminate a message or resume delivery.",
+        rf"^(STREAM\.PURGE|publish|expire)( \S+{_POSITION}|{_DELIVERY}| \S+{_TERMINATED})",
+        situations.purged_by_subject,
+    ),
+    Accepted(
+        "max_deliver",
+        "In nats-server, an ack after `max_deliver` does not move the ack floor.",
+        r"^ack \S+/ack_floor/",
+        situations.reached_max_deliver,
+    ),
+    Accepted(
+        "last_per_subject",
+        "nats-server stalls or miscounts when one of the initial messages is removed or does not fit a pull.",
+        rf"/num_pending:|{_DELIVERY}",
+        situations.delivers_last_per_subject,
+    ),
+    Accepted(
+        "rate_limit",
+        "With a rate limit, nats-server never delivers a message whose subjects take it above `max_msg_size`.",
+        _DELIVERY,
+        situations.limits_rate_and_message_size,
+    ),
+    Accepted(
+        "fast_batch_repeat",
+        "nats-server sends no final PubAck for a repeated sequence after a rejection.",
+        r'^fast-batch reply/[0#]: "<absent>" != "object"',
+        situations.had_rejected_fast_message,
+    ),
+    Accepted(
+        "fast_batch_after_atomic",
+        "nats-server checks a fast batch against a last sequence that includes part of a rejected atomic batch.",
+        r"^fast-batch .*wrong last sequence",
+        situations.had_rejected_atomic_batch,
+    ),
+    Accepted(
+        "duplicate_after_restart",
+        "In a restart, nats-server forgets the IDs of removed messages.",
+        r"^publish reply/0/(seq|duplicate):",
+        situations.restarted_without_messages,
+    ),
+    Accepted(
+        "multi_last_beyond_end",
+        "nats-server finds nothing in a file stream if `up_to_seq` is beyond its end.",
+        r'^DIRECT\.GET reply/0/status: "404 No Results" != ',
+        situations.reads_beyond_the_end,
+    ),
+    Accepted(
+        "source_cycle",
+        "nats-server accepts some rings of filtered sources.",
+        r'/error: null != "500/10052 detected cycle"',
+    ),
+    Accepted(
+        "source_update",
+        "nats-server may skip the older messages of an added source, and reuses the consumer of a changed one.",
+        r"^stream-update (ADVISORY\.CONSUMER\.\w+\.S#\.JS_SRC|state/STREAM\.INFO\.S#/state/)",
+        situations.changed_sources,
+    ),
+    Accepted(
+        "replicated_memory_limit",
+        "The larger size of a replicated memory stream's messages also counts against `max_bytes`.",
+        r"/state/(messages|first_seq):|maximum bytes exceeded|message to large",
+        situations.limits_replicated_memory_stream,
+    ),
+)
+"""The states differ afterwards, so the sequence ends. `accepted_sequences/` has an example of each."""
 
 
 def correct_stream_state(state: Json) -> None:

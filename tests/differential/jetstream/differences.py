@@ -24,6 +24,8 @@ class Difference(msgspec.Struct, frozen=True):
     path: str
     expected: Json
     actual: Json
+    accepted_as: str = ""
+    """The name of the entry in `accepted.DIVERGING` that explains it."""
 
     @property
     def signature(self) -> str:

@@ -37,6 +37,7 @@ RETRY_S = 0.25
 POLL_S = 0.02
 READ_MESSAGES_MAX = 64
 STREAM_DETAILS = {"deleted_details": True, "subjects_filter": ">"}
+BATCH_END = re.compile(rb"NATS/1.0 409 (Batch Completed|Message Size Exceeds MaxBytes)")
 PIN_ID = re.compile(rb"Nats-Pin-Id: (\S+)")
 
 
@@ -288,6 +289,8 @@ class Driver:
                     if self._suffix not in message.subject or "LEADER_ELECTED" in message.subject:
                         continue
                     channel = SUFFIX.sub("", message.subject).removeprefix("$JS.EVENT.")
+                elif self.target.nodes > 1 and BATCH_END.match(message.header):
+                    channel += " end"  # A nats-server cluster sends it ahead of the batch's last message.
                 channels.setdefault(channel, []).append(normalize(message))
         return channels
 

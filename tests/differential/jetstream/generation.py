@@ -195,7 +195,7 @@ class _Builder:
     def get(self) -> None:
         body = self.pick(fields.GET + 2 * fields.MULTI_GET) | self.merge(fields.GET_OPTIONS, 2, fields.BAD_GET)
         if "batch" in body and "multi_last" not in body:
-            body.pop("no_hdr", None)  # nats-server then counts the messages that it sent as pending
+            body.pop("no_hdr", None)  # See accepted.py.
         if self.one_in(8):
             self.add(Api(f"DIRECT.GET.S1{self.pick(['.a.x', '.a.none', ''])}", self.pick(["", "", "{", body])))
         else:
@@ -242,11 +242,13 @@ class _Builder:
         self.steps(4, *(self.atomic_batch, self.fast_batch) * 3, self.publish_with_headers, self.update_stream)
 
     def pulls_acks(self) -> None:
-        self.create_stream(self.merge(fields.LIMITS + 3 * fields.LIMITS[:2], 1))
+        features = self.merge(fields.MESSAGE_FEATURES, 2) if self.one_in(4) else {}
+        publish = self.publish_with_headers if features else self.publish
+        self.create_stream(self.merge(fields.LIMITS + 3 * fields.LIMITS[:2], 1) | features)
         self.steps(self.pick([3, 2, 0]), self.publish)
         self.create_usable_consumer()
         self.consume()
-        self.steps(10, *(self.consume, self.ack, self.publish) * 2, self.disturb_consumers)
+        self.steps(10, *(self.consume, self.ack, publish) * 2, self.disturb_consumers)
         if self.nodes > 1 and self.one_in(6):
             self.add(StepDown("S1"))
             self.steps(3, self.consume, self.ack)

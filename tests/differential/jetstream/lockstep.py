@@ -5,16 +5,17 @@ from __future__ import annotations
 import itertools
 import re
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
-from tests.differential.jetstream.accepted import ACCEPTED
+from tests.differential.jetstream.accepted import DIVERGING, REPORTING
 from tests.differential.jetstream.differences import Difference, compare
 from tests.differential.jetstream.driver import Driver
-from tests.differential.jetstream.operations import Operation, label
+from tests.differential.jetstream.operations import Json, Operation, label
+from tests.differential.jetstream.situations import History, Step
 from tests.differential.jetstream.targets import Target
 from tests.kit.servers import ServerKind
 
@@ -45,8 +46,10 @@ class Pair:
 
     def __init__(self, reference: Target, candidate: Target, ignored: Sequence[str]) -> None:
         self._targets = (reference, candidate)
-        accepted = ACCEPTED if candidate.kind is ServerKind.NATSFLEET else ()
-        self._ignored = [re.compile(pattern) for pattern in (*(entry.pattern for entry in accepted), *ignored)]
+        self._reporting, self._diverging = (
+            (REPORTING, DIVERGING) if candidate.kind is ServerKind.NATSFLEET else ((), ())
+        )
+        self._ignored = [re.compile(pattern) for pattern in ignored]
         self._runs = itertools.count()
 
     def run(self, sequence: Sequence[Operation], patience: Patience = QUICK) -> list[Difference]:
@@ -54,14 +57,17 @@ class Pair:
         run, step = next(self._runs), 0
         found: list[Difference] = []
         drivers = [Driver(target, run) for target in self._targets]
+        history = History(self._targets[0].nodes)
         try:
             for step, operation in enumerate(sequence, 1):
+                history.steps.append(Step(operation, before=drivers[0].state))
                 for driver in drivers:
                     driver.begin(step, operation)
                 for driver in drivers:
                     driver.wait()
-                if difference := self._converge(drivers, step, label(operation), patience):
-                    found.append(difference)
+                if difference := self._converge(drivers, history, patience):
+                    causes = (entry.name for entry in self._diverging if entry.explains(difference, history))
+                    found.append(replace(difference, accepted_as=next(causes, "")))
                     if not _is_free_of_effects(difference):
                         break
                 for driver in drivers:
@@ -80,14 +86,14 @@ class Pair:
 
     def find(self, sequence: Sequence[Operation], signature: str) -> Difference | None:
         """Run a sequence and return its difference with this signature, if any."""
-        return next((found for found in self.run(sequence) if found.signature == signature), None)
+        return next((one for one in self.run(sequence) if one.signature == signature and not one.accepted_as), None)
 
     def confirms(self, sequence: Sequence[Operation], signature: str) -> bool:
         """Return whether the last step differs in every careful run. It takes more runs if the difference varies."""
         seen = {signature}
         for runs in range(1, VARYING_CONFIRMATIONS + 1):
             found = self.run(sequence, CAREFUL)
-            if not found or found[-1].step != len(sequence):
+            if not found or found[-1].step != len(sequence) or found[-1].accepted_as:
                 return False
             seen.add(found[-1].signature)
             if runs == CONFIRMATIONS and len(seen) == 1:
@@ -101,12 +107,18 @@ class Pair:
                 break
         return found
 
-    def _first(self, differences: Iterable[Difference]) -> Difference | None:
-        return next((one for one in differences if not any(rule.search(one.signature) for rule in self._ignored)), None)
+    def _is_skipped(self, difference: Difference, history: History) -> bool:
+        is_ignored = any(pattern.search(difference.signature) for pattern in self._ignored)
+        return is_ignored or any(entry.explains(difference, history) for entry in self._reporting)
 
-    def _converge(self, drivers: Sequence[Driver], step: int, operation: str, patience: Patience) -> Difference | None:
+    def _converge(self, drivers: Sequence[Driver], history: History, patience: Patience) -> Difference | None:
         reference, candidate = drivers
-        differ = partial(compare, step, operation)
+        step = history.steps[-1]
+
+        def differ(path: str, expected: Json, actual: Json) -> Difference | None:
+            differences = compare(len(history.steps), label(step.operation), path, expected, actual)
+            return next((one for one in differences if not self._is_skipped(one, history)), None)
+
         start, rounds, agreeing = time.monotonic(), 0, 0
         while True:
             rounds += 1
@@ -115,14 +127,16 @@ class Pair:
             for driver in drivers:
                 driver.read_state()
             expected, actual = reference.messages(), candidate.messages()
+            step.after, step.replies = reference.state, expected.get("reply", [])
+            step.is_exhausting = any(".MAX_DELIVERIES." in channel for channel in expected)
             pending = None
             for channel in sorted(expected | actual, key=str.swapcase):
                 left, right = expected.get(channel, []), actual.get(channel, [])
                 # Waiting cannot change a message that both sides have already sent.
-                if final := self._first(differ(channel, left[: len(right)], right[: len(left)])):
+                if final := differ(channel, left[: len(right)], right[: len(left)]):
                     return final
-                pending = pending or self._first(differ(channel, left, right))
-            pending = pending or self._first(differ("state", reference.state, candidate.state))
+                pending = pending or differ(channel, left, right)
+            pending = pending or differ("state", reference.state, candidate.state)
             agreeing = 0 if pending or reference.is_busy() or candidate.is_busy() else agreeing + 1
             if agreeing >= patience.agreeing_rounds:
                 return None

@@ -25,22 +25,28 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Survey:
-    """Counts differences by signature. `unstable` holds those that careful reruns did not always show."""
+    """Counts differences by signature. `unstable` holds those that careful reruns did not always show.
+
+    `accepted` counts the sequences that ended early at each accepted difference.
+    """
 
     def __init__(self, pair: Pair, *, shrinks: bool = True) -> None:
         self.confirmed: Counter[str] = Counter()
         self.unstable: Counter[str] = Counter()
+        self.accepted: Counter[str] = Counter()
         self._pair = pair
         self._shrinks = shrinks
 
     def check(self, sequence: Sequence[Operation]) -> Iterator[Finding]:
         """Run a sequence and yield the findings with a new signature."""
         differences = self._pair.run(sequence)
-        if new := {one.signature for one in differences} - self.confirmed.keys():
+        if new := {one.signature for one in differences if not one.accepted_as} - self.confirmed.keys():
             differences = self._pair.run(sequence, CAREFUL)
             self.unstable.update(new - {one.signature for one in differences})
         for difference in differences:
-            if difference.signature in self.confirmed:
+            if difference.accepted_as:
+                self.accepted[difference.accepted_as] += 1
+            elif difference.signature in self.confirmed:
                 self.confirmed[difference.signature] += 1
             elif finding := self._confirm(difference, sequence[: difference.step]):
                 self.confirmed[difference.signature] = 1

@@ -1,4 +1,4 @@
-"""Replay the files in `sequences/`. A name ends in `.n1.jsonl` for a standalone server or `.n3.jsonl` for a cluster."""
+"""Replay the saved sequences. A name ends in `.n1.jsonl` for a standalone server or `.n3.jsonl` for a cluster."""
 
 from __future__ import annotations
 
@@ -9,11 +9,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.differential.jetstream.accepted import DIVERGING
 from tests.differential.jetstream.lockstep import Pair, running_pair
 from tests.differential.jetstream.operations import decode
+from tests.differential.jetstream.survey import Finding
 from tests.kit.servers import ServerKind
 
 FILES = sorted(Path(__file__).with_name("sequences").iterdir())
+
+
+def count_nodes(path: Path) -> int:
+    return int(path.suffixes[-2].removeprefix(".n"))
 
 
 @pytest.fixture(scope="module")
@@ -24,6 +30,14 @@ def pair_of() -> Iterator[Callable[[int], Pair]]:
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_saved_sequence_matches_nats_server(pair_of: Callable[[int], Pair], path: Path) -> None:
-    nodes = int(path.suffixes[-2].removeprefix(".n"))
-    differences = pair_of(nodes).replay(decode(path.read_text()))
+    differences = pair_of(count_nodes(path)).replay(decode(path.read_text()))
     assert not differences, "\n".join(map(str, differences))
+
+
+@pytest.mark.parametrize("name", [entry.name for entry in DIVERGING])
+def test_accepted_difference_is_unchanged(pair_of: Callable[[int], Pair], name: str) -> None:
+    """The file's comment pins the values of both servers."""
+    (path,) = Path(__file__).with_name("accepted_sequences").glob(f"{name}.n?.jsonl")
+    text = path.read_text()
+    (difference,) = pair_of(count_nodes(path)).replay(decode(text))
+    assert (difference.accepted_as, str(Finding(difference, decode(text)))) == (name, text)

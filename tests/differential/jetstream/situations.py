@@ -1,0 +1,188 @@
+"""Conditions on what has happened in a sequence so far. They narrow an accepted difference to its cause."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import TypeAlias
+
+import msgspec
+
+from tests.differential.jetstream.operations import Api, Json, Operation, Publish, Restart, label
+
+
+class Step(msgspec.Struct):
+    """An operation, with nats-server's replies and the info of its streams and consumers before and after."""
+
+    operation: Operation
+    before: dict[str, Json]
+    after: dict[str, Json] = {}
+    replies: list[Json] = []
+    is_exhausting: bool = False
+    """A message reached `max_deliver`."""
+
+
+class Update(msgspec.Struct, frozen=True):
+    """The info of a stream or consumer before and after its configuration changed."""
+
+    before: Json
+    after: Json
+
+    def changes(self, *fields: str) -> bool:
+        """Return whether any of these configuration fields differs."""
+        return any(self.before["config"].get(name) != self.after["config"].get(name) for name in fields)
+
+
+class History(msgspec.Struct, frozen=True):
+    """The steps up to and including the one that is being compared."""
+
+    nodes: int
+    steps: list[Step] = []
+
+    def infos(self, kind: str) -> Iterator[Json]:
+        """Yield every info of a `STREAM` or `CONSUMER` that existed."""
+        for step in self.steps:
+            yield from (info for call, info in step.after.items() if call.startswith(kind) and "config" in info)
+
+    def has(self, kind: str, **values: Json) -> bool:
+        """Return whether a stream or consumer had these values in its configuration. `True` stands for any but zero."""
+        return any(
+            all(
+                bool(info["config"].get(name)) if value is True else info["config"].get(name) == value
+                for name, value in values.items()
+            )
+            for info in self.infos(kind)
+        )
+
+    def updates(self, kind: str) -> Iterator[Update]:
+        """Yield the accepted changes of streams or consumers."""
+        for step in self.steps:
+            for call, after in step.after.items():
+                before = step.before.get(call, {})
+                if call.startswith(kind) and "config" in before and after.get("config") not in (None, before["config"]):
+                    yield Update(before, after)
+
+    def did(self, operation: str) -> list[Step]:
+        """Return the steps with this label."""
+        return [step for step in self.steps if label(step.operation) == operation]
+
+
+Situation: TypeAlias = Callable[[History], object]
+
+
+def _filters(info: Json) -> list[str]:
+    config = info["config"]
+    return config.get("filter_subjects") or ([config["filter_subject"]] if config.get("filter_subject") else [])
+
+
+def always(_: History) -> bool:
+    return True
+
+
+def is_clustered(history: History) -> bool:
+    return history.nodes > 1
+
+
+def has_replicated_memory_stream(history: History) -> bool:
+    return is_clustered(history) and history.has("STREAM", storage="memory")
+
+
+def limits_replicated_memory_stream(history: History) -> bool:
+    return has_replicated_memory_stream(history) and any(
+        info["config"]["max_bytes"] > 0 for info in history.infos("STREAM")
+    )
+
+
+def keeps_positions_outside_files(history: History) -> bool:
+    in_memory = history.has("STREAM", storage="memory") or history.has("CONSUMER", mem_storage=True)
+    return in_memory or is_clustered(history)
+
+
+def made_consumer_durable(history: History) -> bool:
+    return any(update.changes("durable_name") for update in history.updates("CONSUMER"))
+
+
+def changed_delivery(history: History) -> bool:
+    fields = ("deliver_group", "sample_freq", "priority_policy")
+    return any(update.changes(*fields) for update in history.updates("CONSUMER"))
+
+
+def changed_filter(history: History) -> bool:
+    """A filter was removed, or changed while messages were pending."""
+    return any(
+        _filters(update.before) != _filters(update.after)
+        and (not _filters(update.after) or update.before["num_ack_pending"])
+        for update in history.updates("CONSUMER")
+    )
+
+
+def starts_beyond_the_end(history: History) -> bool:
+    """A consumer or mirror was created or reset at a sequence that its stream had not reached."""
+    for step in history.steps:
+        last_seq = step.after.get("STREAM.INFO.S1", {}).get("state", {}).get("last_seq", 0)
+        starts = [reply.get("reset_seq", 0) for reply in step.replies]
+        for config in (info.get("config", {}) for info in step.after.values()):
+            links = (config, config.get("mirror", {}), *config.get("sources", []))
+            starts += [link.get("opt_start_seq", 0) for link in links]
+        if max(starts, default=0) > last_seq + 1:
+            return True
+    return False
+
+
+def purged_by_subject(history: History) -> bool:
+    """A purge, a rollup or a delete marker removed the messages of some subjects while others were pending."""
+
+    def purges(operation: Operation) -> bool:
+        match operation:
+            case Api(call, dict(body)):
+                return call.startswith("STREAM.PURGE") and "filter" in body
+            case Publish(headers=headers):
+                return headers.get("Nats-Rollup") == "sub" or "Nats-Schedule" in headers
+        return label(operation) == "expire"
+
+    return any(
+        purges(step.operation)
+        and any(info.get("num_ack_pending") or info.get("num_waiting") for info in step.before.values())
+        for step in history.steps
+    )
+
+
+def reached_max_deliver(history: History) -> bool:
+    return any(step.is_exhausting for step in history.steps)
+
+
+def delivers_last_per_subject(history: History) -> bool:
+    return history.has("CONSUMER", deliver_policy="last_per_subject")
+
+
+def limits_rate_and_message_size(history: History) -> bool:
+    is_limited = any(info["config"]["max_msg_size"] > 0 for info in history.infos("STREAM"))
+    return is_limited and history.has("CONSUMER", rate_limit_bps=True)
+
+
+def had_rejected_fast_message(history: History) -> bool:
+    return any("error" in reply for step in history.did("fast-batch") for reply in step.replies)
+
+
+def had_rejected_atomic_batch(history: History) -> bool:
+    return any("error" in reply for step in history.did("atomic-batch") for reply in step.replies)
+
+
+def restarted_without_messages(history: History) -> bool:
+    """The server restarted after messages had been removed."""
+    states = (
+        step.after.get("STREAM.INFO.S1", {}).get("state", {})
+        for step in history.steps
+        if isinstance(step.operation, Restart)
+    )
+    return any(state.get("messages", 0) < state.get("last_seq", 0) for state in states)
+
+
+def reads_beyond_the_end(history: History) -> bool:
+    step = history.steps[-1]
+    last_seq = step.before.get("STREAM.INFO.S1", {}).get("state", {}).get("last_seq", 0)
+    body = step.operation.body if isinstance(step.operation, Api) else None
+    return isinstance(body, dict) and body.get("up_to_seq", 0) > last_seq
+
+
+def changed_sources(history: History) -> bool:
+    return any(update.changes("sources") and update.after.get("sources") for update in history.updates("STREAM"))
