@@ -119,7 +119,8 @@ class ConsumerHandlers:
         if existing is None:
             if action == "update":
                 raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
-            self._capacity.check_consumer(account, stream, name)
+            if not (config.direct or config.sourcing):
+                self._capacity.check_consumer(account, stream, name)
             _check_workqueue(stream, config, name=name, is_new=True)
         else:
             if action == "create" and existing.config != config:

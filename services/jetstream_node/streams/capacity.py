@@ -79,13 +79,9 @@ class Capacity:
         """Raise ApiError if the stream has reached its consumer limit."""
         stream_limit = stream.config.max_consumers
         account_limit = _require_limits(account, stream.config).max_consumers
-        max_consumers = next(
-            (
-                limit
-                for limit in (stream_limit, account_limit, self._settings.options.limits.default_max_consumers)
-                if limit > 0
-            ),
-            0,
+        max_consumers = min(
+            (limit for limit in (stream_limit, account_limit) if limit > 0),
+            default=max(self._settings.options.limits.default_max_consumers, 0),
         )
         if not max_consumers or len(stream.consumers) + len(stream.pending_consumers) < max_consumers:
             return

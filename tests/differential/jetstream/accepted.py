@@ -21,7 +21,7 @@ from tests.differential.jetstream.operations import Json
 from tests.differential.jetstream.situations import History, Situation
 
 _POSITION = r"/(delivered|ack_floor)/"
-_DELIVERY = r' (reply|inbox#|push#)/[0#]: "<absent>" != '
+_DELIVERY = r"^\S+ (inbox#|push#)/|^(pull|ack) reply/"
 _TERMINATED = r'MSG_TERMINATED\S+: "<absent>" != '
 
 
@@ -57,6 +57,16 @@ REPORTING = (
         r"^(?!ack )\S+ ADVISORY\.CONSUMER\.MSG_TERMINATED\S+/deliveries:",
     ),
     Accepted(
+        "purged_message_advisory",
+        "nats-server reports a pending message as terminated by some purges of exactly one message.",
+        r"^STREAM\.PURGE \S+MSG_TERMINATED\S+/0: ",
+    ),
+    Accepted(
+        "empty_batch",
+        "nats-server calls an atomic batch that ends at sequence 0 too large.",
+        r'^atomic-batch reply/0/error: "400/10199 .* != "400/10176 ',
+    ),
+    Accepted(
         "sourcing_progress",
         "nats-server's lag is one too low, and it reports no message that the stream rejects or discards.",
         r'/(mirror|sources/[#\d]+)/(lag:|seq: "<absent>" != '
@@ -64,10 +74,10 @@ REPORTING = (
     ),
     Accepted(
         "stored_positions",
-        "With replicas or memory storage, nats-server counts filtered-out messages as delivered and starts the ack "
-        "floor at 0.",
+        "With replicas or memory storage, and after a purge, nats-server counts filtered-out messages as delivered. "
+        "It may also start the ack floor at 0.",
         _POSITION + "stream_seq:",
-        situations.keeps_positions_outside_files,
+        situations.reports_unstored_positions,
     ),
     Accepted(
         "clustered_responses",
@@ -133,8 +143,20 @@ DIVERGING = (
     Accepted(
         "purge_by_subject",
         "nats-server moves the ack floor past pending messages, and may not terminate a message or resume delivery.",
-        rf"^(STREAM\.PURGE|publish|expire)( \S+{_POSITION}|{_DELIVERY}| \S+{_TERMINATED})",
+        rf"^(STREAM\.PURGE|publish|expire) (\S+{_POSITION}|inbox#/|push#/|\S+{_TERMINATED})",
         situations.purged_by_subject,
+    ),
+    Accepted(
+        "purge_drops_redeliveries",
+        "Any purge empties nats-server's redelivery queue, so a message that got a NAK waits for its ack wait.",
+        _DELIVERY,
+        situations.purged_after_nak,
+    ),
+    Accepted(
+        "removal_acks_earlier",
+        "If acks are cumulative, nats-server takes the removal of a pending message as an ack for all earlier ones.",
+        rf"^(STREAM\.MSG\.DELETE|STREAM\.PURGE|publish|expire) state/\S+(/state/messages:|{_POSITION}|/num_ack_pending:)",
+        situations.removed_with_cumulative_acks,
     ),
     Accepted(
         "max_deliver",
@@ -188,6 +210,12 @@ DIVERGING = (
         "nats-server may skip the older messages of an added source, and reuses the consumer of a changed one.",
         r"^stream-update (ADVISORY\.CONSUMER\.\w+\.S#\.JS_SRC|state/STREAM\.INFO\.S#/state/)",
         situations.changed_sources,
+    ),
+    Accepted(
+        "full_copy",
+        "A `discard: new` stream continues to copy as soon as it has space. nats-server tries again every 2 s.",
+        r"^(STREAM\.PURGE|stream-update) state/STREAM\.INFO\.S#/state/messages:",
+        situations.copies_with_discard_new,
     ),
     Accepted(
         "replicated_memory_limit",

@@ -128,7 +128,7 @@ class Pair:
                 driver.read_state()
             expected, actual = reference.messages(), candidate.messages()
             step.after, step.replies = reference.state, expected.get("reply", [])
-            step.is_exhausting = any(".MAX_DELIVERIES." in channel for channel in expected)
+            step.advisories = {channel.split(".")[2] for channel in expected if channel.startswith("ADVISORY.")}
             pending = None
             for channel in sorted(expected | actual, key=str.swapcase):
                 left, right = expected.get(channel, []), actual.get(channel, [])

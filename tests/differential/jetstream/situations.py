@@ -7,7 +7,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from tests.differential.jetstream.operations import Api, Json, Operation, Publish, Restart, label
+from tests.differential.jetstream.fields import FUTURE
+from tests.differential.jetstream.operations import Ack, Api, Json, Operation, Publish, Restart, label
 
 
 class Step(msgspec.Struct):
@@ -17,8 +18,8 @@ class Step(msgspec.Struct):
     before: dict[str, Json]
     after: dict[str, Json] = {}
     replies: list[Json] = []
-    is_exhausting: bool = False
-    """A message reached `max_deliver`."""
+    advisories: set[str] = set()
+    """The kinds of nats-server's advisories, such as `MAX_DELIVERIES`."""
 
 
 class Update(msgspec.Struct, frozen=True):
@@ -92,9 +93,10 @@ def limits_replicated_memory_stream(history: History) -> bool:
     )
 
 
-def keeps_positions_outside_files(history: History) -> bool:
+def reports_unstored_positions(history: History) -> bool:
     in_memory = history.has("STREAM", storage="memory") or history.has("CONSUMER", mem_storage=True)
-    return in_memory or is_clustered(history)
+    is_filtered = any(map(_filters, history.infos("CONSUMER")))
+    return in_memory or is_clustered(history) or (is_filtered and bool(history.did("STREAM.PURGE")))
 
 
 def made_consumer_durable(history: History) -> bool:
@@ -116,7 +118,9 @@ def changed_filter(history: History) -> bool:
 
 
 def starts_beyond_the_end(history: History) -> bool:
-    """A consumer or mirror was created or reset at a sequence that its stream had not reached."""
+    """A consumer or mirror was created or reset at a position that its stream had not reached."""
+    if history.has("CONSUMER", opt_start_time=FUTURE):
+        return True
     for step in history.steps:
         last_seq = step.after.get("STREAM.INFO.S1", {}).get("state", {}).get("last_seq", 0)
         starts = [reply.get("reset_seq", 0) for reply in step.replies]
@@ -128,26 +132,46 @@ def starts_beyond_the_end(history: History) -> bool:
     return False
 
 
+def _purges_subject(operation: Operation) -> bool:
+    match operation:
+        case Api(call, dict(body)):
+            return call.startswith("STREAM.PURGE") and "filter" in body
+        case Publish(headers=headers):
+            return headers.get("Nats-Rollup") == "sub" or "Nats-Schedule" in headers
+    return label(operation) == "expire"
+
+
 def purged_by_subject(history: History) -> bool:
-    """A purge, a rollup or a delete marker removed the messages of some subjects while others were pending."""
-
-    def purges(operation: Operation) -> bool:
-        match operation:
-            case Api(call, dict(body)):
-                return call.startswith("STREAM.PURGE") and "filter" in body
-            case Publish(headers=headers):
-                return headers.get("Nats-Rollup") == "sub" or "Nats-Schedule" in headers
-        return label(operation) == "expire"
-
+    """A purge, a rollup or a delete marker removed the messages of some subjects while a consumer was in use."""
     return any(
-        purges(step.operation)
+        _purges_subject(step.operation)
         and any(info.get("num_ack_pending") or info.get("num_waiting") for info in step.before.values())
         for step in history.steps
     )
 
 
+def purged_after_nak(history: History) -> bool:
+    has_nak = False
+    for operation in (step.operation for step in history.steps):
+        has_nak |= isinstance(operation, Ack) and operation.body.startswith("-NAK")
+        if has_nak and (label(operation) == "STREAM.PURGE" or _purges_subject(operation)):
+            return True
+    return False
+
+
+def removed_with_cumulative_acks(history: History) -> bool:
+    """The last step removed a message that was pending for an `all` consumer, or for that of a mirror or source."""
+    is_origin = any("mirror" in info or "sources" in info for info in history.infos("STREAM"))
+    is_cumulative = is_origin or history.has("CONSUMER", ack_policy="all")
+    return is_cumulative and "MSG_TERMINATED" in history.steps[-1].advisories
+
+
+def copies_with_discard_new(history: History) -> bool:
+    return history.has("STREAM", discard="new", sources=True) or history.has("STREAM", discard="new", mirror=True)
+
+
 def reached_max_deliver(history: History) -> bool:
-    return any(step.is_exhausting for step in history.steps)
+    return any("MAX_DELIVERIES" in step.advisories for step in history.steps)
 
 
 def delivers_last_per_subject(history: History) -> bool:

@@ -11,7 +11,7 @@ use super::admission::{Admission, Candidate};
 use super::batch_limits::{AppliedLimits, ID_BYTES_MAX};
 use super::format1;
 use super::pub_ack::PublishOutcome;
-use super::validation::{check_before_batch, require, supports_api_level, StagedTotals};
+use super::validation::{check_before_batch, check_bytes, require, supports_api_level, StagedTotals};
 use super::Ingest;
 use crate::api::{ApiError, StreamContext};
 use crate::encoding::binary::{push_string, Reader};
@@ -183,8 +183,9 @@ fn commit(
         admitted.push((message, headers, directives));
     }
     if let Some((message, _, directives)) = admitted.last_mut().filter(|_| mark_last) {
-        let mut marked = Vec::new();
-        push_with(&mut marked, directives.rewrite(message).headers, |out| push_line(out, "Nats-Batch-Commit", b"1"));
+        let (mut marked, headers) = (Vec::new(), directives.rewrite(message).headers);
+        push_with(&mut marked, headers, |out| push_line(out, "Nats-Batch-Commit", b"1"));
+        check_bytes(contents.store(), ctx.config, staged.bytes + (marked.len() - headers.len()) as u64)?;
         directives.headers = Some(marked);
     }
     let mut last = 0;

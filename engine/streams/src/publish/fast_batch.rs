@@ -250,7 +250,7 @@ impl FastBatches {
         let parsed = parse_reply(state, ctx.format).filter(BatchReply::has_valid_seq);
         let parsed = parsed.ok_or(ErrorCode::BatchPatternInvalid)?;
         require(parsed.id.len() <= ID_BYTES_MAX, ErrorCode::BatchIdInvalid)?;
-        if parsed.batch_seq == 1 && !self.batches.contains_key(parsed.id) {
+        if parsed.batch_seq == 1 && parsed.operation != Operation::Ping && !self.batches.contains_key(parsed.id) {
             require(self.count() < limits.open_max.fast, ErrorCode::BatchTooManyInflight)?;
             let requested_interval = parsed.ack_interval.min(ACK_INTERVAL_MAX);
             let ack_interval = if self.batches.is_empty() { requested_interval } else { 1 };

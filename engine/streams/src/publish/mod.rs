@@ -135,7 +135,12 @@ impl Publisher {
         match candidate.admit(ingest, contents, ctx)? {
             Admission::Duplicate(seq) => Ok(PublishOutcome::Duplicate(seq)),
             Admission::Accepted(directives) => {
-                Ok(PublishOutcome::Stored(ingest.store_admitted(inbound, &publish_headers, &directives, contents, ctx)))
+                let is_counted = directives.payload.is_some() && !contents.lacks_interest(inbound.subject, ctx);
+                let seq = ingest.store_admitted(inbound, &publish_headers, &directives, contents, ctx);
+                Ok(match directives.payload {
+                    Some(payload) if is_counted => PublishOutcome::Counted(seq, payload),
+                    _ => PublishOutcome::Stored(seq),
+                })
             }
         }
     }

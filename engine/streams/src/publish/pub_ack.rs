@@ -9,6 +9,8 @@ use crate::store::{BlockStorage, Store};
 pub(super) enum PublishOutcome {
     /// Assigned this sequence. An interest stream without a matching consumer does not keep the message.
     Stored(u64),
+    /// Incremented a counter: the sequence and the new payload. A limit may have removed the message already.
+    Counted(u64, Vec<u8>),
     /// A duplicate of the message with this sequence.
     Duplicate(u64),
     /// Staged until its atomic batch commits.
@@ -58,12 +60,13 @@ impl PubAckWriter {
             PublishOutcome::Stored(seq) if ctx.config.allow_msg_counter => {
                 store.message(*seq).map(|m| m.payload.to_vec())
             }
+            PublishOutcome::Counted(_, payload) => Some(payload.clone()),
             _ => None,
         };
         let mut builder = ctx.out.begin_message(ctx.address());
         builder.subject(|out| out.extend_from_slice(inbound.reply));
         builder.payload(|out| match outcome {
-            PublishOutcome::Stored(seq) if counter_payload.is_some() => {
+            PublishOutcome::Stored(seq) | PublishOutcome::Counted(seq, _) if counter_payload.is_some() => {
                 let payload = counter_payload.unwrap_or_default();
                 self.push_ack(out, *seq, &[b",", payload.get(1..).unwrap_or(b"}")].concat());
             }
@@ -77,7 +80,7 @@ impl PubAckWriter {
                 let id = serde_json::to_string(id).unwrap_or_default();
                 self.push_ack(out, *seq, format!(r#","duplicate": true,"batch":{id},"count":1}}"#).as_bytes());
             }
-            PublishOutcome::Stored(seq) => self.push_ack(out, *seq, b"}"),
+            PublishOutcome::Stored(seq) | PublishOutcome::Counted(seq, _) => self.push_ack(out, *seq, b"}"),
             PublishOutcome::Duplicate(seq) => self.push_ack(out, *seq, b",\"duplicate\": true}"),
         });
     }

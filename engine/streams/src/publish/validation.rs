@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::counters::Counter;
-use crate::api::{ApiError, StreamConfig, API_LEVEL};
+use crate::api::{ApiError, Discard, StreamConfig, API_LEVEL};
 use crate::encoding::headers::PublishHeaders;
 use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
@@ -159,6 +159,15 @@ pub(super) fn check_totals(
     } else {
         Ok(())
     }
+}
+
+/// Rejects `size` further bytes that would take a `discard: new` stream over `max_bytes`.
+pub(super) fn check_bytes(store: &Store<impl BlockStorage>, config: &StreamConfig, size: u64) -> Result<(), ApiError> {
+    let is_limited = config.discard == Discard::New && config.max_bytes > 0;
+    if is_limited && store.totals().bytes + size > config.max_bytes as u64 {
+        return full("bytes");
+    }
+    Ok(())
 }
 
 fn full(limit: &str) -> Result<(), ApiError> {

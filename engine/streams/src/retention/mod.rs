@@ -15,6 +15,7 @@ use crate::consumer::{ConsumerContext, Consumers, RecentDeliveries};
 use crate::encoding::binary::Reader;
 use crate::encoding::headers::Ttl;
 use crate::entry::InboundMessage;
+use crate::formats::Format;
 use crate::schedule::ScheduleIndex;
 use crate::store::{BlockStorage, Filter, Store, SubjectId};
 use expiry::Expiry;
@@ -247,7 +248,11 @@ impl<B: BlockStorage> Contents<B> {
             let first_kept = match (seq, keep) {
                 (0, 0) => totals.last_seq + 1,
                 (0, keep) => match totals.messages.checked_sub(keep) {
-                    Some(0) | None => return 0,
+                    Some(0) | None if ctx.format == Format::V1 => return 0,
+                    Some(0) | None => {
+                        self.consumers.on_purged(totals.first_seq);
+                        return 0;
+                    }
                     Some(before) => self.nth_from_start(before),
                 },
                 (seq, _) => seq,

@@ -63,6 +63,12 @@ impl<B: BlockStorage> Contents<B> {
         }
     }
 
+    /// Rechecks the messages that a deleted consumer needed. Deleting an interest stream's last one counts as a purge.
+    pub(crate) fn on_consumer_deleted(&mut self, first_needed: u64, ctx: &mut StreamContext<'_>) {
+        self.release_from(first_needed, ctx);
+        self.was_purged |= ctx.config.retention == Retention::Interest && self.consumers.len() == 0;
+    }
+
     pub(crate) fn apply_deliveries(&mut self, mut rest: Reader<'_>, ctx: &mut StreamContext<'_>) {
         let (store, keeps_all) = (&self.store, ctx.config.retention == Retention::Limits);
         let Some(consumer) = rest.u32().and_then(|number| self.consumers.get_mut(number)) else { return };

@@ -72,7 +72,7 @@ impl DeleteConsumer {
     ) -> Result<Value, ApiError> {
         let mut consumer = contents.consumers_mut().remove(&self.name).ok_or_else(consumer_not_found)?;
         consumer.cancel_requests("409 Consumer Deleted", ctx.setup.account, ctx.out);
-        contents.release_from(consumer.first_needed(), ctx);
+        contents.on_consumer_deleted(consumer.first_needed(), ctx);
         Ok(json!({"success": true}))
     }
 }
