@@ -9,8 +9,8 @@ import trio
 from msgspec.structs import replace
 
 from services.jetstream_node.api.subscriptions import ApiSubscriptions
-from services.jetstream_node.cluster.leader_migration import migrate_leaders
 from services.jetstream_node.node import JetStreamNode
+from services.jetstream_node.replicas.leader_migration import migrate_leaders
 from services.jetstream_node.resources import NodeResources, register_accounts
 from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.streams.accounts import apply_account_limits, update_accounts

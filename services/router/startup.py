@@ -12,7 +12,6 @@ from typing import Final
 
 from services.router.accounts.imports import install_imports
 from services.router.accounts.permissions import PermissionCache
-from services.router.accounts.tracing import install_tracing
 from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
 from services.router.config.compiler import (
     accepts_during_startup,
@@ -22,6 +21,7 @@ from services.router.config.compiler import (
     initial_advertised_cluster,
     may_have_peers,
 )
+from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate

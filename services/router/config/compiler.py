@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from services.router.accounts.domains import domain_mappings
 from services.router.accounts.imports import imports_by_account
-from services.router.accounts.tracing import traces_by_account
 from services.router.auth.directory import AuthDirectory, ListenerKind, compile_directory
 from services.router.config.advertise import advertised_address, connect_urls, local_urls
+from services.router.config.tracing import traces_by_account
 from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info import InfoTemplate, ServerInfo
 from services.router.websocket.urls import info_endpoint

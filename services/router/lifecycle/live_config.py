@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from services.router.accounts.tracing import install_tracing
 from services.router.config.api_forwarding import with_api_forwarding
 from services.router.config.compiler import (
     initial_advertised_cluster,
 )
+from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import RouterConfig
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.reload import Reloader

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from services.router.accounts.imports import NO_IMPORTS, install_imports
 from services.router.accounts.permissions import PermissionCache
-from services.router.accounts.tracing import install_tracing
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, ListenerKind, User, UserKind
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
 from services.router.auth.result import Authorized, UserIdentity
+from services.router.config.tracing import install_tracing
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.metadata import (
     ConnectionMetadata,
