@@ -66,15 +66,26 @@ def decide(view: DomainView) -> Decision:
     return None if any(node.is_member for node in group) else _check_gateways(view)
 
 
-def _rank(view: DomainView, home: str) -> tuple[bool, bool, bool, bool, bool, str]:
-    """Return a sort key that prefers data, then data in several clusters, then progress in the bootstrap."""
+def _rank(view: DomainView, home: str) -> tuple[bool, bool, bool, bool, bool, bool, str]:
+    """Return a sort key that prefers data, then members here, then several clusters, then progress in the bootstrap."""
     group = view.group(home)
     has_data = any(node.has_data for node in group)
-    spans = has_data and any(node.is_guest for node in group)
+    # The members of a cluster that has lost its stores still count towards their group's quorum.
+    recorded = {cluster for node in group if node.has_data for cluster in node.members.values()}
+    has_members_here = view.local.cluster in recorded
+    spans = has_data and (any(node.is_guest for node in group) or bool(recorded - {home}))
     is_led = has_data or any(node.leader for node in group)
     exists = is_led or any(node.is_member for node in group)
     has_votes = exists or any(node.voted_for for node in group)
-    return not has_data, not spans, not is_led, not exists, not has_votes, home if has_votes else ""
+    return (
+        not has_data,
+        not has_members_here,
+        not spans,
+        not is_led,
+        not exists,
+        not has_votes,
+        home if has_votes else "",
+    )
 
 
 def _find_followed(view: DomainView) -> str | None:

@@ -35,6 +35,16 @@ CASES = {
     "an earlier release prevents joining": (node("b1"), [node("b2", has_gateway=False), node("a1", **DATA)], None),
     "a duplicate name prevents joining": (node("b1"), [node("a1", **DATA, members={0xB1: "A"})], None),
     "a wiped cluster returns": (node("b1"), [node("a1", **DATA, members={0xB1: "B"})], Adopt("A")),
+    "a wiped cluster returns to the group that counts on it": (
+        node("c1"),
+        [node("a1", **DATA), node("d1", **DATA, guest_of="A"), node("b1", **DATA, members={0xB1: "B", 0xC1: "C"})],
+        Adopt("B"),
+    ),
+    "a group spans clusters while its guests are offline": (
+        node("c1"),
+        [node("a1", **DATA), node("b1", **DATA, members={0xB1: "B", 0xD1: "D"})],
+        Adopt("B"),
+    ),
 }
 
 
