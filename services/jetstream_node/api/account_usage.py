@@ -15,7 +15,7 @@ _NO_LIMITS: Final = dict.fromkeys(render_limits(AccountJetStream()), 0) | {"max_
 
 def build_totals(account: Account, usage: Mapping[int, Usage]) -> JsonObject:
     """Return the fields that describe the whole account. `usage` is by group."""
-    return _summarize(account.streams.values(), usage, None if account.is_tiered else account.limits)
+    return _summarize(account, account.streams.values(), usage, None if account.is_tiered else account.limits)
 
 
 def build_tiers(account: Account, usage: Mapping[int, Usage]) -> JsonObject:
@@ -25,19 +25,19 @@ def build_tiers(account: Account, usage: Mapping[int, Usage]) -> JsonObject:
     counts = {tier.replicas for tier in account.limits.tiers}
     counts |= {stream.config.num_replicas for stream in account.streams.values()}
     tiers = {
-        f"R{count}": _summarize(account.tier_streams(count), usage, account.limits_for(count), is_tier=True)
+        f"R{count}": _summarize(account, account.tier_streams(count), usage, account.limits_for(count))
         for count in sorted(counts)
     }
     return {"tiers": tiers}
 
 
 def _summarize(
-    streams: Collection[Stream], usage: Mapping[int, Usage], limits: AccountJetStream | None, *, is_tier: bool = False
+    account: Account, streams: Collection[Stream], usage: Mapping[int, Usage], limits: AccountJetStream | None
 ) -> JsonObject:
     used, reserved, consumers = {"memory": 0, "file": 0}, {"memory": 0, "file": 0}, 0
     for stream in streams:
         config = stream.config
-        reserved[config.storage] += max(config.max_bytes, 0) * (1 if is_tier else config.num_replicas)
+        reserved[config.storage] += account.charged_bytes(config, config.max_bytes)
         if stream.group in usage:
             used[config.storage] += usage[stream.group].bytes * len(stream.assignment.peers)
             consumers += usage[stream.group].consumers
