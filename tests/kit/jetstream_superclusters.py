@@ -37,7 +37,13 @@ class Supercluster:
         """The gateway ports that other clusters dial."""
 
     def start(
-        self, *targets: str, remotes: str | None = None, jetstream: str = "", more: str = "", **options: Any
+        self,
+        *targets: str,
+        remotes: str | None = None,
+        jetstream: str = "",
+        more: str = "",
+        accounts: str = ACCOUNTS,
+        **options: Any,
     ) -> None:
         """Start or restart clusters or nodes. `remotes` are the clusters that they dial, by default all."""
         gateways = ", ".join(
@@ -46,7 +52,7 @@ class Supercluster:
         )
         for node in self._expand(targets):
             cluster = node[0].upper()
-            config = f"""{ACCOUNTS}{self.fleet.jetstream(node, jetstream)}{more}
+            config = f"""{accounts}{self.fleet.jetstream(node, jetstream)}{more}
                 server_tags: [{node}, "in:{cluster}"]
                 cluster {{
                   name: {cluster}, listen: "127.0.0.1:{self._route_ports[node]}"

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
 from services.router.config.advertise import split_host_port
+from services.shared.accounts.registry import system_account
 from services.shared.cluster.advertised import configured_cluster
 from services.shared.cluster.gateways.handshake_io import GatewayLayers
 from services.shared.cluster.gateways.protocol import LocalGateway, command_prefix
@@ -56,8 +58,15 @@ def build_gateway_identity(
         name=gateway.name,
         auth_required=bool(gateway.user),
         tls=gateway.tls is not None,
-        meta_domain=options.js_domain.name if options.jetstream is not None and configured_cluster(options) else None,
+        meta_scope=_meta_scope(options),
     )
+
+
+def _meta_scope(options: Options) -> str:
+    """Identify the JetStream domain and the system account. A hash, because INFO precedes authentication."""
+    if options.jetstream is None or configured_cluster(options) is None:
+        return ""
+    return hashlib.sha256(f"{options.js_domain.name} {system_account(options)}".encode()).hexdigest()[:12]
 
 
 def gateway_layers(gateway: GatewayOptions) -> GatewayLayers:

@@ -55,14 +55,14 @@ class JetStreamLink:
         routed = _count_nodes(configured, reached, jetstream)
         self._update(replace(self._info, expected_nodes=expected, routed_nodes=routed, connected=connected))
 
-    def update_gateways(self, clusters: RemoteClusters, *, domain: str) -> None:
+    def update_gateways(self, clusters: RemoteClusters) -> None:
         """Report the current gateways after one connects or disconnects."""
         gateways = tuple(
             RemoteCluster(
                 name,
                 is_configured=clusters.is_configured(name),
-                is_connected=(outbound := clusters.outbound(name)) is not None,
-                is_in_domain=outbound is not None and outbound.info.meta_domain == domain,
+                is_connected=clusters.outbound(name) is not None,
+                is_in_domain=clusters.shares_meta_scope(name),
             )
             for name in clusters.names
         )

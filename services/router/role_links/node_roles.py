@@ -78,9 +78,7 @@ class NodeRoles:
     def watch_gateways(self, gateways: GatewayService) -> None:
         """Start reporting gateway changes to the JetStream role."""
         if (link := self._jetstream) is not None:
-            gateways.on_change = lambda: link.update_gateways(
-                gateways.clusters, domain=self._plan.options.js_domain.name
-            )
+            gateways.on_change = lambda: link.update_gateways(gateways.clusters)
             gateways.on_change()
 
     def _routes_changed(self) -> None:

@@ -12,7 +12,7 @@ class RemoteCluster(msgspec.Struct, frozen=True):
     is_configured: bool = True
     is_connected: bool = False
     is_in_domain: bool = False
-    """The connected server runs clustered natsfleet JetStream in this node's domain."""
+    """The connected server runs clustered natsfleet JetStream with this node's domain and system account."""
 
 
 class RouterInfo(msgspec.Struct, frozen=True):

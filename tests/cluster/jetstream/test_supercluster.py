@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shutil
+
 import trio
 
 from tests.kit.eventually import eventually
@@ -110,3 +112,38 @@ async def test_leader_leaves_a_node_without_its_leafnode_connection(fleet):
     await eventually(lambda: is_led_by("a2"), within_s=WAIT_S)
     fleet.start("hub", f'{ACCOUNTS}leafnodes {{ listen: "127.0.0.1:{unused}" }}')
     await eventually(lambda: is_led_by("a1"), within_s=WAIT_S)
+
+
+async def test_clusters_with_different_system_accounts_form_their_own_meta_groups(fleet):
+    sites = Supercluster(fleet, A=2, B=2)
+    sites.start("A")
+    sites.start("B", accounts=ACCOUNTS.replace("SYS", "OTHER"))
+    for cluster, node in (("A", "a1"), ("B", "b1")):
+        await sites.wait_for_group(cluster)
+        assert (await sites.create(node, "S", subjects=[node]))["name"] == cluster
+
+
+async def test_guests_outlive_the_home_cluster(fleet):
+    sites = Supercluster(fleet, A=1, B=1, C=1)
+    sites.start("A", "B", "C")
+    await sites.wait_for_group("A", "B", "C")
+    for node in ("a1", "b1", "c1"):
+        await sites.create(node, node)
+        await sites.publish(node, node, "1")
+    await sites.wait_for_group("A", "B", "C")
+    (home,) = (node for node in fleet.servers if "Bootstrapping" in fleet[node].log_text())
+    first, second = sorted(fleet.servers.keys() - {home})
+    sites.kill(home)
+    sites.start(first)
+    assert await sites.publish(second, first, "2") == 2
+    await sites.create(first, "LATER")
+
+    shutil.rmtree(fleet.folder / home)
+    sites.start(home)
+
+    async def has_rejoined():
+        return "LATER" in ((await sites.api(home, "STREAM.NAMES")).get("streams") or ())
+
+    await eventually(has_rejoined, within_s=WAIT_S)
+    assert await sites.publish(home, second, "2") == 2
+    assert "Bootstrapping" not in fleet[home].log_text()

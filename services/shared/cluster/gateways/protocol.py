@@ -49,8 +49,8 @@ class LocalGateway(Struct, frozen=True, kw_only=True):
     name: str
     auth_required: bool
     tls: bool = False
-    meta_domain: str | None = None
-    """The JetStream domain, if this server can be a member of a meta group that spans clusters."""
+    meta_scope: str = ""
+    """Equal on the servers that can share a meta group. Empty without clustered JetStream."""
 
     @property
     def url(self) -> str:
@@ -74,7 +74,7 @@ class GatewayInfo(Struct, frozen=True, kw_only=True):
     account: bytes | None = None
     throttles: bool = False
     """The peer applies stream backpressure and carries internal traffic (natsfleet only)."""
-    meta_domain: str | None = None
+    meta_scope: str = ""
 
 
 class GatewayConnect(Struct, frozen=True, kw_only=True):
@@ -108,7 +108,7 @@ def read_gateway_info(fields: Mapping[str, Any]) -> GatewayInfo:
         command=reader.integer("gateway_cmd"),
         account=_payload(reader.string("gateway_cmd_payload")),
         throttles=reader.boolean("throttles"),
-        meta_domain=reader.string("meta_domain") if reader.boolean("meta_member") else None,
+        meta_scope=reader.string("meta_scope"),
     )
 
 
@@ -141,7 +141,7 @@ def render_info(local: LocalGateway, urls: tuple[str, ...]) -> bytes:
             "gateway_iom": True,
             "throttles": True,
         }
-        | ({} if local.meta_domain is None else {"meta_member": True, "meta_domain": local.meta_domain})
+        | ({"meta_scope": local.meta_scope} if local.meta_scope else {})
         | ({"tls_required": True} if local.tls else {}),
     )
 

@@ -133,6 +133,11 @@ class RemoteClusters:
         remote = self._remotes.get(name)
         return None if remote is None else remote.outbound
 
+    def shares_meta_scope(self, name: str) -> bool:
+        """Return whether the outbound connection leads to a server that can share a meta group with this one."""
+        outbound, scope = self.outbound(name), self._local.meta_scope
+        return bool(scope) and outbound is not None and outbound.info.meta_scope == scope
+
     def is_configured(self, name: str) -> bool:
         return name in self._remotes and self._remotes[name].configured
 
