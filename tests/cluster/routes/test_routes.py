@@ -349,7 +349,12 @@ async def test_monitoring_lists_route_on_both_sides(kinds: Kinds) -> None:
         await wait_for_delivery(b, a, "seen")
         for server, other, solicited in ((joiner, seed, True), (seed, joiner, False)):
             await eventually(partial(has_routes, server, POOLED))
-            page = await fetch(server, "/routez")
+
+            async def flushed_routes(server=server):
+                page = await fetch(server, "/routez")
+                return not any(row["pending_size"] for row in page["routes"]) and page
+
+            page = await eventually(flushed_routes)
             remote = (await fetch(other, "/varz"))["server_id"]
             assert page["num_routes"] == len(page["routes"]) == POOLED
             for row in page["routes"]:
