@@ -10,8 +10,10 @@ import nats
 import pytest
 
 from tests.kit import jwts
+from tests.kit.clusters import connected_client, wait_for_delivery
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually_in_asyncio
+from tests.kit.jetstream import header_block
 from tests.kit.servers import ServerKind
 from tests.topology.layouts import Operator, addresses, remotes
 from tests.topology.sites import WAIT_S, Site, run_at
@@ -351,3 +353,37 @@ def test_identity_crosses_a_route_unseen_and_unforged(tmp_path, peer_is_ours):
         fleet.start("b", ACCOUNTS + second + fleet.jetstream("b"))
         peers.start("peer", ACCOUNTS + third)
         run(scenario)
+
+
+HIDDEN = "Nats-Trace-Dest: secret\r\nNats-Trace-Hop: 1\r\n\r\n"
+MALFORMED_BLOCKS = [
+    f"NATS/1.0\r\nNats-Request-Info\r\n{HIDDEN}",
+    f"NATS/1.0\r\nNats-Request-Info: a\n{HIDDEN}",
+    f"NATS/1.0\r\nNats-Request-Info: a\r\n b\r\n{HIDDEN}",
+    f"NATS/1.0 a\r\n{HIDDEN}",
+    f"NATS/1.0\r\na\r\n{HIDDEN}",
+]
+
+
+async def test_malformed_headers_start_no_trace_on_a_later_server(fleet):
+    """The first server finds no destination, and so checks no permission. Rewriting the block must not reveal one."""
+    first, second = route(*addresses("a", "b").values())
+    fleet.start("a", ACCOUNTS + first)
+    fleet.start("b", ACCOUNTS + second)
+    async with (
+        connected_client(fleet["a"], user="guest", headers=True, **{"pass": "guest"}) as guest,
+        connected_client(fleet["a"], user="app", headers=True, **{"pass": "app"}) as near,
+        connected_client(fleet["b"], user="app", headers=True, **{"pass": "app"}) as service,
+        connected_client(fleet["b"], user="app", headers=True, **{"pass": "app"}) as observer,
+    ):
+        await observer.subscribe("secret")
+        await observer.ping_pong()
+        await service.subscribe("closed")
+        await wait_for_delivery(near, service, "closed")
+        for block in MALFORMED_BLOCKS:
+            await guest.send(f"HPUB closed {len(block)} {len(block)}\r\n{block}\r\n".encode())
+            await service.expect_message()
+        # Events are published in order, so this one marks the end.
+        marker = header_block("Nats-Trace-Dest: secret")
+        await service.send(b"HPUB marker %d %d\r\n%s\r\n" % (len(marker), len(marker), marker))
+        assert (await observer.expect_message()).json()["events"][0]["subj"] == "marker"

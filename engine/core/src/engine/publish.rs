@@ -34,7 +34,9 @@ impl Engine {
             return;
         }
         let trace = p.header_bytes.and_then(|bytes| TraceHeaders::scan(p.body.get(..bytes).unwrap_or(&[])));
-        if let Some(headers) = trace.filter(|headers| headers.destination.is_some() || account.trace.is_some()) {
+        if let Some(headers) =
+            trace.filter(|headers| headers.destination.is_some() || headers.ambiguous || account.trace.is_some())
+        {
             return self.publish_traced(slot, p, headers, buffer, now_ns);
         }
         if conn.gateway_replies.is_some() {

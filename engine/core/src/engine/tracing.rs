@@ -11,7 +11,7 @@ use crate::monitoring::{Event, TraceIngress, TraceOrigin, Violation};
 use crate::protocol::client::Publish;
 use crate::protocol::requester_header::without_requester;
 use crate::protocol::server::RoutedMessage;
-use crate::protocol::trace_headers::{with_trace_disabled, Encoding, TraceHeaders};
+use crate::protocol::trace_headers::{with_destinations_masked, with_trace_disabled, Encoding, TraceHeaders};
 use crate::protocol::ConnKind;
 use crate::role_link::trace::{TraceContext, TraceControl};
 use crate::routing::MessageTrace;
@@ -28,12 +28,13 @@ struct Arrival<'a> {
 }
 
 /// What to do with a message that has trace headers.
-#[derive(PartialEq, Eq)]
 enum Decision {
     Trace,
     Deliver,
     /// Deliver it, and keep other servers from tracing it.
     Disable,
+    /// Deliver it, and hide its ambiguous destination from other servers.
+    Mask,
     Discard,
 }
 
@@ -85,6 +86,10 @@ impl Engine {
                 let p = Publish { header_bytes, sizes: sizes.as_bytes(), body: &body, tail: None, ..*p };
                 self.publish_uncached(slot, &p, buffer, now_ns);
             }
+            Decision::Mask => {
+                let body = with_destinations_masked(p.body, block.len());
+                self.publish_uncached(slot, &Publish { body: &body, tail: None, ..*p }, buffer, now_ns);
+            }
             Decision::Deliver => self.publish_uncached(slot, p, buffer, now_ns),
             Decision::Discard => {}
         }
@@ -102,13 +107,19 @@ impl Engine {
             if is_leaf { Some(conn.admission.account) } else { self.conns.account_of(&self.accounts, slot, p.account) };
         let block = p.body.get(..p.header_bytes.unwrap_or(0)).unwrap_or(&[]);
         // Without a hop, the first server did not trace the message. A leafnode may just lack the account's destination.
-        let headers = TraceHeaders::scan(block).filter(|headers| is_leaf || headers.hop.is_some() || headers.only);
+        let headers = TraceHeaders::scan(block)
+            .filter(|headers| is_leaf || headers.hop.is_some() || headers.only || headers.ambiguous);
+        let mut masked = None;
         if let Some((account, headers)) = account.zip(headers) {
             let arrival = Arrival { account, subject: p.subject, block, bytes: p.body.len(), headers };
-            if self.begin_trace(slot, arrival, now_ns) == Decision::Discard {
-                return;
+            match self.begin_trace(slot, arrival, now_ns) {
+                Decision::Discard => return,
+                Decision::Mask => masked = Some(with_destinations_masked(p.body, block.len())),
+                Decision::Trace | Decision::Deliver | Decision::Disable => {}
             }
         }
+        let masked = masked.as_deref().map(|body| RoutedMessage { body, tail: None, ..*p });
+        let p = masked.as_ref().unwrap_or(p);
         if is_leaf {
             self.publish_from_leafnode(slot, p, buffer, now_ns);
         } else {
@@ -119,6 +130,9 @@ impl Engine {
 
     fn begin_trace(&mut self, slot: u32, arrival: Arrival<'_>, now_ns: u64) -> Decision {
         let Arrival { account, subject, block, bytes, headers } = arrival;
+        if headers.ambiguous {
+            return if headers.only { Decision::Discard } else { Decision::Mask };
+        }
         let is_server = self.conns.get(slot).is_some_and(|conn| conn.kind.is_server());
         let explicit = headers.destination.and_then(|range| block.get(range));
         let trace_only = headers.only && explicit.is_some();

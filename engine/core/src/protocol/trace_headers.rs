@@ -49,6 +49,9 @@ pub struct TraceHeaders {
     pub origin_account: Option<Range<usize>>,
     /// The `Accept-Encoding` header, if present.
     pub accept_encoding: Option<Encoding>,
+    /// The block is malformed in a way that lets a later rewrite, by an import or a stream, reveal a destination that
+    /// no server has checked. Only `only` is then set.
+    pub ambiguous: bool,
 }
 
 impl TraceHeaders {
@@ -56,7 +59,7 @@ impl TraceHeaders {
     #[inline]
     pub fn scan(block: &[u8]) -> Option<Self> {
         if Self::may_request_trace(block) {
-            parse(block)
+            parse_checked(block)
         } else {
             None
         }
@@ -65,8 +68,7 @@ impl TraceHeaders {
     /// Returns false if `scan` would certainly find nothing.
     #[inline]
     pub(crate) fn may_request_trace(block: &[u8]) -> bool {
-        block.starts_with(PREAMBLE)
-            && memchr::memchr_iter(b'\n', block).any(|end| block.get(end + 1..).is_some_and(may_request_trace))
+        memchr::memchr_iter(b'\n', block).any(|end| block.get(end + 1..).is_some_and(may_request_trace))
     }
 }
 
@@ -85,6 +87,42 @@ fn is_named(line: &[u8], name: &[u8]) -> bool {
 }
 
 #[cold]
+fn parse_checked(block: &[u8]) -> Option<TraceHeaders> {
+    let found = if block.starts_with(PREAMBLE) { parse(block) } else { None };
+    if !is_ambiguous(block) {
+        return found;
+    }
+    let only = found.is_some_and(|found| found.only && found.destination.is_some());
+    Some(TraceHeaders { only, ambiguous: true, ..TraceHeaders::default() })
+}
+
+/// Iterates over the offsets at which the most lenient parser finds a destination header.
+fn destination_offsets(block: &[u8]) -> impl Iterator<Item = usize> + '_ {
+    let starts = memchr::memchr_iter(b'\n', block).map(|end| end + 1);
+    starts.filter(|&start| block.get(start..).is_some_and(|line| is_named(line, DESTINATION)))
+}
+
+fn is_ambiguous(block: &[u8]) -> bool {
+    let count = destination_offsets(block).count();
+    if count == 0 {
+        return false;
+    }
+    let has_bare_newline = memchr::memchr_iter(b'\n', block).count() != lines(block).count();
+    let fields = lines(block).skip(1).map_while(|line| name_and_value(block, &line));
+    has_bare_newline || !block.starts_with(PREAMBLE) || fields.filter(|(name, _)| *name == DESTINATION).count() != count
+}
+
+/// Returns the message with the name of each destination header in lower case, which no server recognizes.
+pub(crate) fn with_destinations_masked(body: &[u8], header_bytes: usize) -> Vec<u8> {
+    let mut masked = body.to_vec();
+    for start in destination_offsets(body.get(..header_bytes).unwrap_or(&[])) {
+        if let Some(name) = masked.get_mut(start..start + DESTINATION.len()) {
+            name.make_ascii_lowercase();
+        }
+    }
+    masked
+}
+
 fn parse(block: &[u8]) -> Option<TraceHeaders> {
     let mut found = TraceHeaders::default();
     let mut only_seen = false;
@@ -240,7 +278,8 @@ mod tests {
         add("hop", value(found.hop));
         add("account", value(found.origin_account));
         add("encoding", found.accept_encoding.map(|encoding| format!("{encoding:?}")));
-        for (flag, set) in [("disabled", found.disabled), ("only", found.only), ("sampled", found.sampled)] {
+        let flags = [("disabled", found.disabled), ("only", found.only), ("sampled", found.sampled)];
+        for (flag, set) in flags.into_iter().chain([("ambiguous", found.ambiguous)]) {
             words.extend(set.then(|| flag.to_string()));
         }
         Some(words.join(" "))
@@ -272,7 +311,6 @@ mod tests {
             "Nats-Trace-Dest:",
             "X: Nats-Trace-Dest: t",
             "X-Nats-Trace-Dest: t",
-            "X: a\nNats-Trace-Dest: t",
             "Nats-Trace-Only: true",
             "A: b",
         ] {
@@ -359,7 +397,10 @@ mod tests {
 
     #[test]
     fn parsing_stops_at_malformed_line() {
-        expect_none("garbage\r\nNats-Trace-Dest: t");
+        expect("garbage\r\nNats-Trace-Dest: t", "ambiguous");
+        expect("X: a\nNats-Trace-Dest: t", "ambiguous");
+        expect("X: a\nY: b\r\nNats-Trace-Dest: t\r\nNats-Trace-Only: true", "only ambiguous");
+        expect_none("garbage\r\ntraceparent: 00-a-b-01");
         expect("Nats-Trace-Dest: t\r\ngarbage\r\nNats-Trace-Only: true", "to=t");
         expect("Nats-Trace-Dest: t\r\n\r\nNats-Trace-Only: true", "to=t");
         for bytes in [
@@ -369,10 +410,11 @@ mod tests {
             b"NATS/1.0\nNats-Trace-Dest: t\r\n\r\n",
             b"NATS/1.0\r\nNats-Trace-Dest: t",
             b"NATS/1.0\r\n\r\nNats-Trace-Dest: t\r\n\r\n",
-            b"",
         ] {
-            assert_eq!(summarize(bytes), None);
+            assert_eq!(summarize(bytes).as_deref(), Some("ambiguous"));
+            assert_eq!(summarize(&with_destinations_masked(bytes, bytes.len())), None);
         }
+        assert_eq!(summarize(b""), None);
         assert_eq!(summarize(b"NATS/1.0\r\nNats-Trace-Dest: t\r\n").as_deref(), Some("to=t"));
         assert_eq!(summarize(b"NATS/1.0\r\nNats-Trace-Dest: t\r\nNats-Trace-Only: true").as_deref(), Some("to=t"));
     }
@@ -428,7 +470,7 @@ mod tests {
         #[test]
         fn prefilter_agrees_with_full_parse(headers in "((Nats-Trace-Dest|Nats-Trace-Hop|traceparent|TRACEPARENT|tra|x|)(:|: |)(t|00-a-b-01|)(\r\n|\n|\r)){0,5}") {
             let bytes = format!("NATS/1.0\r\n{headers}\r\n").into_bytes();
-            prop_assert_eq!(TraceHeaders::scan(&bytes), parse(&bytes));
+            prop_assert_eq!(TraceHeaders::scan(&bytes), parse_checked(&bytes));
         }
 
         #[test]
