@@ -120,7 +120,7 @@ def gateway(fleet):
 
 
 def supercluster(fleet):
-    """Three replicas fit only in HUB. FAR has one JetStream node and one server without JetStream."""
+    """Three replicas fit only in HUB. FAR has one JetStream node, one server without JetStream and a leafnode."""
     ports, routes = addresses("n1", "n2", "n3", "far", "far_no_jetstream"), addresses("far", "far_no_jetstream")
     urls = f'gateways: [{{name: HUB, url: "tls://{ports["n2"]}"}}, {{name: FAR, url: "tls://{ports["far"]}"}}]'
 
@@ -128,11 +128,15 @@ def supercluster(fleet):
         return f'gateway {{ name: {cluster_name}, listen: "{ports[name]}", {fleet.tls(f"gateway-{name}")}\n{urls} }}\n'
 
     start_hub(fleet, {name: block(name, "HUB") for name in ("n1", "n2", "n3")})
-    for name, jetstream in (("far", fleet.jetstream("far", "domain: hub")), ("far_no_jetstream", IN_HUB_DOMAIN)):
+    (leaf_port,) = addresses("far").values()
+    far = fleet.jetstream("far", "domain: hub") + f'leafnodes {{ listen: "{leaf_port}" }}\n'
+    fleet.start("leafnode", EDGE_ACCOUNTS + remotes(leaf_port))
+    for name, jetstream in (("far", far), ("far_no_jetstream", IN_HUB_DOMAIN)):
         cluster = fleet.secured_cluster(name, cluster="FAR", listen=routes[name], routes=routes.values())
         fleet.start(name, ACCOUNTS + jetstream + cluster + block(name, "FAR"))
     sites = {name: Site(fleet[name], leader="n1") for name in fleet.servers}
-    return {"far": sites["far"], "import": via_import(sites["far_no_jetstream"])}
+    leafnode = replace(sites["leafnode"], api="$JS.hub.API", kv="$JS.hub.API.$KV")
+    return {"far": sites["far"], "import": via_import(sites["far_no_jetstream"]), "leafnode": leafnode}
 
 
 class Operator:
@@ -186,7 +190,7 @@ LAYOUTS = {
     # nats-server places streams on the leafnode itself, where three replicas do not fit.
     shared_domain: (OURS, ["no_jetstream", "extending"]),
     gateway: (BOTH, ["far"]),
-    supercluster: (OURS, ["far", "import"]),
+    supercluster: (OURS, ["far", "import", "leafnode"]),
     operator_mode: (BOTH, ["follower"]),
     separate_roles: (OURS, ["direct"]),
     several_routers: (OURS, ["leader", "follower", "import"]),
