@@ -5,18 +5,24 @@ from __future__ import annotations
 from tests.kit.deployments import deployment
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config, user_jwt
+from tests.kit.jetstream_superclusters import WAIT_S, Supercluster
+from tests.kit.jwts import Issuer, account_jwt, operator_config, operator_jwt, resolver_preload_config, user_jwt
 from tests.kit.ports import free_ports
 
-WAIT_S = 60.0
 TIERS = {
     "R1": {"disk_storage": 1000, "streams": 1, "consumer": -1, "max_bytes_required": True},
     "R3": {"disk_storage": 5000, "streams": 2, "consumer": 1, "max_ack_pending": 7, "disk_max_stream_bytes": 4000},
 }
 
 
+async def log_in(client, account):
+    user = Issuer("user")
+    await client.connect(jwt=user_jwt(user, account), sig=user.sign(client.info["nonce"]), headers=True)
+    return await JetStreamClient(client).open()
+
+
 async def test_each_replica_count_has_its_own_limits(server_kind, tmp_path, dial):
-    operator, system, account, user = Issuer("operator"), Issuer("account"), Issuer("account"), Issuer("user")
+    operator, system, account = Issuer("operator"), Issuer("account"), Issuer("account")
     jwts = {
         system: account_jwt(system, operator),
         account: account_jwt(account, operator, limits={"tiered_limits": TIERS}),
@@ -28,9 +34,7 @@ async def test_each_replica_count_has_its_own_limits(server_kind, tmp_path, dial
         for name, route in zip("abc", routes, strict=True):
             cluster = f'cluster {{ name: C, listen: "{route}", routes: [{urls}] }}'
             fleet.start(name, config + fleet.jetstream(name) + cluster)
-        client = await dial(fleet["a"])
-        await client.connect(jwt=user_jwt(user, account), sig=user.sign(client.info["nonce"]), headers=True)
-        js = await JetStreamClient(client).open()
+        js = await log_in(await dial(fleet["a"]), account)
         await js.create_stream_when_ready("A", num_replicas=3, max_bytes=3000)
 
         for code, stream in (
@@ -63,3 +67,31 @@ async def test_each_replica_count_has_its_own_limits(server_kind, tmp_path, dial
             "R1": (1, 1000),
             "R3": (2, 3000),
         }
+
+
+async def test_pushed_tiers_apply_on_nodes_without_clients_of_the_account(fleet, dial):
+    operator, system, account = Issuer("operator"), Issuer("account"), Issuer("account")
+    sites = Supercluster(fleet, A=1, B=2)
+    for node in ("a1", "b1", "b2"):
+        config = (
+            f'operator: "{operator_jwt(operator, system_account=system.public)}"\n'
+            f'resolver {{ type: full, dir: "{fleet.folder / f"jwt-{node}"}" }}\n'
+        )
+        sites.start(node, accounts=config + resolver_preload_config({system: account_jwt(system, operator)}))
+    await sites.wait_for_group("A", "B")
+    admin = await log_in(await dial(fleet["a1"]), system)
+
+    async def push(disk_storage):
+        tiers = {"R2": {"disk_storage": disk_storage, "streams": -1, "consumer": -1}}
+        token = account_jwt(account, operator, limits={"tiered_limits": tiers})
+        await admin.send("$SYS.REQ.CLAIMS.UPDATE", token.encode())
+        assert [(await admin.client.expect_message(WAIT_S)).json()["data"]["code"] for _ in range(3)] == [200] * 3
+
+    await push(1000)
+    js = await log_in(await dial(fleet["a1"]), account)
+    await js.create_stream_when_ready("S", num_replicas=2)
+    await js.wait_for_stream_interest("S.a")
+    assert (await js.publish("S.a", bytes(600)))["seq"] == 1
+    assert (await js.publish("S.a", bytes(600)))["error"]["err_code"] == 10002
+    await push(5000)
+    assert (await js.publish("S.a", bytes(600)))["seq"] == 2

@@ -41,10 +41,12 @@ def summarize_account(token: str) -> AccountSummary:
         payload = decode_unverified(token)
         nats = payload["nats"]
         limits = get_claim(nats, "limits", dict)
+        tiers = get_claim(limits, "tiered_limits", dict)
+        storage_limits = [limits, *(get_claim(tiers, name, dict) for name in tiers)]
         exporters = [get_claim(imported, "account", str) for imported in get_objects(nats, "imports")]
         return AccountSummary(
             expires_s=get_claim(payload, "exp", int) or math.inf,
-            has_streams=bool(limits.get("mem_storage") or limits.get("disk_storage")),
+            has_streams=any(block.get("mem_storage") or block.get("disk_storage") for block in storage_limits),
             imports_from=tuple(name for name in dict.fromkeys(exporters) if is_public(name, KeyKind.ACCOUNT)),
         )
     except (ClaimsError, IndexError):
