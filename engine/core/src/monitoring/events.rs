@@ -254,8 +254,9 @@ impl Event {
 pub struct EventQueue {
     reliable: VecDeque<Event>,
     droppable: VecDeque<Event>,
-    /// Queued deliveries and their bytes, by account.
-    deliveries: BTreeMap<u32, (usize, usize)>,
+    deliveries: BTreeMap<u32, AccountDeliveries>,
+    /// Total length of the accounts' backlogs.
+    backlogged: usize,
     droppable_max: usize,
     droppable_bytes: usize,
     droppable_bytes_max: usize,
@@ -263,6 +264,17 @@ pub struct EventQueue {
     dropped: u64,
     punts: u64,
     urgent: bool,
+}
+
+/// Deliveries of one account that can be ahead of a new event of another.
+const DELIVERIES_AHEAD_MAX: usize = 64;
+
+/// One account's queued deliveries. Those beyond [`DELIVERIES_AHEAD_MAX`] wait in `backlog` for a place in the queue.
+#[derive(Debug, Default)]
+struct AccountDeliveries {
+    count: usize,
+    bytes: usize,
+    backlog: VecDeque<Event>,
 }
 
 impl EventQueue {
@@ -273,6 +285,7 @@ impl EventQueue {
             reliable: VecDeque::new(),
             droppable: VecDeque::new(),
             deliveries: BTreeMap::new(),
+            backlogged: 0,
             droppable_max,
             droppable_bytes: 0,
             droppable_bytes_max,
@@ -299,24 +312,36 @@ impl EventQueue {
                 self.reliable.push_back(event);
             }
             Event::Admitted { .. } | Event::Interest { .. } => self.reliable.push_back(event),
-            _ if self.droppable.len() >= self.droppable_max || self.droppable_bytes >= self.droppable_bytes_max => {
+            _ if self.droppable.len() + self.backlogged >= self.droppable_max
+                || self.droppable_bytes >= self.droppable_bytes_max =>
+            {
                 self.dropped += 1;
             }
+            &mut Event::Deliver { account, .. } => self.push_delivery(account, event),
             _ => {
-                if let Event::Deliver { account, .. } = event {
-                    // An account cannot fill the last eighth, which keeps the other accounts served during its burst.
-                    let (count, bytes) = self.deliveries.entry(account).or_default();
-                    if *count > self.droppable_max - self.droppable_max / 8
-                        || *bytes > self.droppable_bytes_max - self.droppable_bytes_max / 8
-                    {
-                        self.dropped += 1;
-                        return;
-                    }
-                    (*count, *bytes) = (*count + 1, *bytes + event.payload_bytes());
-                }
                 self.droppable_bytes += event.payload_bytes();
                 self.droppable.push_back(event);
             }
+        }
+    }
+
+    fn push_delivery(&mut self, account: u32, event: Event) {
+        let queued = self.deliveries.entry(account).or_default();
+        // An account cannot fill the last eighth, which keeps the other accounts served during its burst.
+        if queued.count > self.droppable_max - self.droppable_max / 8
+            || queued.bytes > self.droppable_bytes_max - self.droppable_bytes_max / 8
+        {
+            self.dropped += 1;
+            return;
+        }
+        queued.count += 1;
+        queued.bytes += event.payload_bytes();
+        self.droppable_bytes += event.payload_bytes();
+        if queued.count > DELIVERIES_AHEAD_MAX {
+            self.backlogged += 1;
+            queued.backlog.push_back(event);
+        } else {
+            self.droppable.push_back(event);
         }
     }
 
@@ -331,8 +356,16 @@ impl EventQueue {
         let event = self.droppable.pop_front()?;
         self.droppable_bytes -= event.payload_bytes();
         if let Event::Deliver { account, .. } = event {
-            let (count, bytes) = self.deliveries.entry(account).or_default();
-            (*count, *bytes) = (*count - 1, *bytes - event.payload_bytes());
+            let queued = self.deliveries.entry(account).or_default();
+            queued.count -= 1;
+            queued.bytes -= event.payload_bytes();
+            match queued.backlog.pop_front() {
+                Some(next) => {
+                    self.backlogged -= 1;
+                    self.droppable.push_back(next);
+                }
+                None => queued.backlog.shrink_to_fit(),
+            }
         }
         Some(event)
     }
@@ -349,7 +382,7 @@ impl EventQueue {
 
     /// Returns the number of queued events.
     pub fn len(&self) -> usize {
-        self.reliable.len() + self.droppable.len()
+        self.reliable.len() + self.droppable.len() + self.backlogged
     }
 
     /// Returns true if no events are queued.
@@ -397,17 +430,25 @@ mod tests {
         }
     }
 
+    fn numbered(account: u32, from: u64) -> Event {
+        Event::Deliver { tag: 0, account, from, subject: [].into(), reply: [].into(), header_bytes: 0, body: [].into() }
+    }
+
+    #[test]
+    fn burst_of_one_account_does_not_delay_another() {
+        let mut queue = EventQueue::new(2000, 1 << 20);
+        let burst: Vec<Event> = (0..1000).map(|number| numbered(1, number)).collect();
+        burst.iter().for_each(|event| queue.push(event.clone()));
+        queue.push(numbered(2, 0));
+        assert_eq!(queue.len(), 1001);
+        let mut popped: Vec<Event> = std::iter::from_fn(|| queue.pop()).collect();
+        assert_eq!(popped.remove(DELIVERIES_AHEAD_MAX), numbered(2, 0));
+        assert_eq!((popped, queue.len()), (burst, 0));
+    }
+
     #[test]
     fn one_account_cannot_fill_the_queue() {
-        let delivery = |account| Event::Deliver {
-            tag: 0,
-            account,
-            from: 0,
-            subject: [].into(),
-            reply: [].into(),
-            header_bytes: 0,
-            body: [].into(),
-        };
+        let delivery = |account| numbered(account, 0);
         let mut queue = EventQueue::new(16, 1 << 20);
         (0..100).for_each(|_| queue.push(delivery(1)));
         queue.push(delivery(2));
