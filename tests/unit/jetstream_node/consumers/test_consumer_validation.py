@@ -8,11 +8,13 @@ import pytest
 
 from services.jetstream_node.consumers.sourcing import adapt_config
 from services.jetstream_node.consumers.validation import check_workqueue_overlap, normalize_config, validate_update
+from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
+from services.jetstream_node.streams.registry import Stream
 from services.shared.config.options.jetstream import JetStreamLimits
 
 SECOND_NS = 1_000_000_000
@@ -63,9 +65,11 @@ def test_sourcing_consumer_depends_on_retention() -> None:
     requested = from_json(
         {"name": "C", "direct": True, "sourcing": True, "deliver_subject": "d", "max_deliver": 1}, ConsumerConfig
     )
-    assert adapt_config(requested, stream=from_json({"retention": "limits"}, StreamConfig), token="T").name == "C-T"
-    queue = from_json({"name": "S", "retention": "workqueue"}, StreamConfig)
-    result = normalize_config(adapt_config(requested, stream=queue, token="T"), stream=queue, limits=JetStreamLimits())
+    configs = [from_json({"name": "S", "retention": kind}, StreamConfig) for kind in ("limits", "workqueue")]
+    log, queue = (Stream(StreamAssignment(account="A", group=1, config=config, created="")) for config in configs)
+    assert adapt_config(requested, stream=log, token="T").name == "C-T"
+    adapted = adapt_config(requested, stream=queue, token="T")
+    result = normalize_config(adapted, stream=queue.config, limits=JetStreamLimits())
     assert render_config(result) == {
         "durable_name": "C",
         "name": "C",
