@@ -50,8 +50,10 @@ def test_reference_matches_help(subcommand: str) -> None:
     words = subcommand.split()
     section = (ROOT / "docs/reference.md").read_text().partition(f"### {words[0]}\n")[2].partition("\n#")[0]
     flag = re.compile(r"--\w+(?:-\w+)*")
-    # The page lists migrate's connection flags once, for the source.
-    expected = set(flag.findall(read_help(*words).replace("--to-", "--from-"))) - {"--help"}
+    usage = read_help(*words)
+    if subcommand == "migrate":  # the page lists its connection flags once, for the source
+        usage = usage.replace("--to-", "--from-")
+    expected = set(flag.findall(usage)) - {"--help"}
     assert set(flag.findall(section)) == expected
 
 
