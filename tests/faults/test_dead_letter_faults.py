@@ -9,7 +9,7 @@ from pathlib import Path
 
 import trio
 
-from tests.faults.lengths import cycles
+from tests.faults.lengths import cycles, is_long_run
 from tests.faults.role_faults import kill_jetstream_role
 from tests.kit.dead_letters import TARGET_KEY
 from tests.kit.eventually import eventually
@@ -17,6 +17,7 @@ from tests.kit.jetstream import JetStreamClient
 from tests.kit.jetstream_clusters import JetStreamCluster, jetstream_cluster
 
 SECOND_NS = 1_000_000_000
+KILLS = cycles(50 if is_long_run() else 2)
 LETTERS_BETWEEN_KILLS = 20
 WAIT_S = 90
 
@@ -70,7 +71,7 @@ async def test_dead_letters_move_exactly_once_across_leader_kills(tmp_path: Path
             consumers.start_soon(give_up, cluster)
             async with trio.open_nursery() as publishers:
                 publishers.start_soon(publish, cluster)
-                for stream in itertools.islice(itertools.cycle(("DEAD", "JOBS")), cycles(2)):
+                for stream in itertools.islice(itertools.cycle(("DEAD", "JOBS")), KILLS):
                     await wait_for_more_letters(js)
                     await kill_jetstream_role(
                         cluster, await cluster.wait_for_new_leader(stream, via="n1", excluding=("",))
@@ -91,5 +92,5 @@ async def test_dead_letters_move_exactly_once_across_leader_kills(tmp_path: Path
             consumers.cancel_scope.cancel()
         published = (await call(js, "STREAM.INFO.JOBS"))["state"]["last_seq"]
         stored = (await call(js, "STREAM.INFO.DEAD"))["state"]["last_seq"]
-        print(f"{cycles(2)} kills, {published} messages, {stored} dead letters")
+        print(f"{KILLS} kills, {published} messages, {stored} dead letters")
         assert sorted([await read_origin_seq(js, seq) for seq in range(1, stored + 1)]) == list(range(1, published + 1))

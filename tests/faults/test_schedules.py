@@ -56,7 +56,7 @@ async def test_schedules_fire_once_across_faults(tmp_path: Path) -> None:
         async with cluster.client("n1") as js:
             await js.create_stream_when_ready("S", num_replicas=3, **STREAM)
             await add_schedule(js, "every", "@every 1s")
-        for cycle in range(cycles(3)):
+        for cycle in range(3 * cycles(1)):
             async with cluster.client("n1") as js:
                 for number in reversed(range(SCHEDULES_PER_FAULT)):
                     names.append(f"{cycle}-{number}")
