@@ -22,6 +22,8 @@ const THROTTLE_BYTES: usize = 8 << 20;
 const MINOR_BYTES: usize = 64 << 10;
 /// Outgoing backlog above which Raft packets are dropped.
 const OUTGOING_BYTES_MAX: usize = 64 << 20;
+/// With more output than this waiting for the forwarding thread, large answers to direct gets wait.
+const OUTGOING_BACKLOG_BYTES: usize = 4 << 20;
 /// Maximum count and size of pooled buffers.
 const SPARES_MAX: usize = 4;
 const SPARE_BYTES_MAX: usize = 8 << 20;
@@ -214,6 +216,11 @@ impl Exchange {
 
     pub(crate) fn is_congested(&self) -> bool {
         self.congested.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the router, or the forwarding thread before it, is behind with the worker's output.
+    pub(crate) fn has_output_backlog(&self) -> bool {
+        self.is_congested() || self.outgoing_bytes.load(Ordering::Acquire) > OUTGOING_BACKLOG_BYTES
     }
 
     /// Returns an empty buffer, from the pool if possible.

@@ -1,4 +1,6 @@
 //! Holds direct gets until Raft confirms that the local replica is current (ADR-0031).
+//!
+//! A short request can have a large answer, so requests also wait while the router has not taken the earlier answers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,6 +26,11 @@ const POLL_NS: u64 = 50_000_000;
 /// Limits on the waiting requests of one stream and of the node.
 const STREAM_BYTES_MAX: usize = 8 << 20;
 const NODE_BYTES_MAX: usize = 64 << 20;
+/// A stream, or the node, stops answering after this much output until the router has caught up.
+const STREAM_OUTPUT_BYTES: usize = 2 << 20;
+const NODE_OUTPUT_BYTES: usize = 32 << 20;
+/// Interval of the checks for whether it has.
+const OUTPUT_POLL_NS: u64 = 1_000_000;
 
 const NO_LEADER: &[u8] = b"NATS/1.0 503 No Leader\r\n\r\n";
 const UNAVAILABLE: &[u8] = b"NATS/1.0 503 Replica Unavailable\r\n\r\n";
@@ -48,12 +55,43 @@ struct Batch {
     ticket: ReadTicket,
     deadline_ns: u64,
     records: Vec<u8>,
+    /// The size of the leading records that have a response.
+    done: usize,
 }
 
 #[derive(Default)]
 struct Queue {
     batches: VecDeque<Batch>,
     bytes: usize,
+    /// Requests have waited for the router, so they may have been confirmed before the replica lost its content.
+    was_delayed: bool,
+}
+
+/// The size of the answers since the router last caught up.
+#[derive(Default)]
+struct Output {
+    by_group: BTreeMap<u32, usize>,
+    total: usize,
+    has_waiting: bool,
+}
+
+impl Output {
+    fn room(&self, group: u32) -> usize {
+        let stream_room = STREAM_OUTPUT_BYTES.saturating_sub(self.by_group.get(&group).copied().unwrap_or(0));
+        stream_room.min(NODE_OUTPUT_BYTES.saturating_sub(self.total))
+    }
+
+    fn add(&mut self, group: u32, bytes: usize) {
+        *self.by_group.entry(group).or_default() += bytes;
+        self.total += bytes;
+    }
+}
+
+/// Sends responses and accounts for them.
+#[derive(Default)]
+struct Responder {
+    counters: ReadCounters,
+    output: Output,
 }
 
 /// The waiting requests of all streams.
@@ -64,7 +102,7 @@ pub(crate) struct DirectGets {
     readable: BTreeSet<u32>,
     /// The replicas that were damaged at the last report.
     damaged: BTreeSet<u32>,
-    counters: ReadCounters,
+    responder: Responder,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -76,27 +114,38 @@ impl DirectGets {
             bytes: 0,
             readable: BTreeSet::new(),
             damaged: BTreeSet::new(),
-            counters: ReadCounters::default(),
+            responder: Responder::default(),
             clock,
             events,
         }
     }
 
     pub(crate) fn counters(&self) -> &ReadCounters {
-        &self.counters
+        &self.responder.counters
+    }
+
+    /// Allows more answers, because the router has taken the earlier ones.
+    pub(crate) fn renew_output(&mut self) {
+        self.responder.output = Output::default();
     }
 
     /// Answers, queues or refuses newly arrived requests.
-    pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, records: &[u8]) {
-        let Some(ticket) = raft.request_read(group) else {
-            return self.counters.respond(replicas, group, records, Outcome::Answer(Freshness::Current));
-        };
+    pub(crate) fn receive(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, mut records: &[u8]) {
+        let ticket = raft.request_read(group);
+        if ticket.is_none() && !self.queues.contains_key(&group) {
+            records = self.responder.respond(replicas, group, records, Outcome::Answer(Freshness::Current));
+            if records.is_empty() {
+                return;
+            }
+        }
         let queue = self.queues.entry(group).or_default();
         if queue.bytes >= STREAM_BYTES_MAX || self.bytes >= NODE_BYTES_MAX {
-            return self.counters.respond(replicas, group, records, Outcome::Refuse(OVERLOADED));
+            self.responder.respond(replicas, group, records, Outcome::Refuse(OVERLOADED));
+            return;
         }
-        let deadline_ns = self.clock.elapsed_ns() + WAIT_NS;
-        queue.batches.push_back(Batch { ticket, deadline_ns, records: records.to_vec() });
+        // The default ticket is always confirmed.
+        let (ticket, deadline_ns) = (ticket.unwrap_or_default(), self.clock.elapsed_ns() + WAIT_NS);
+        queue.batches.push_back(Batch { ticket, deadline_ns, records: records.to_vec(), done: 0 });
         queue.bytes += records.len();
         self.bytes += records.len();
     }
@@ -106,13 +155,19 @@ impl DirectGets {
         self.queues.retain(|&group, queue| {
             let now_ns = self.clock.elapsed_ns();
             let confirmed = raft.poll_reads(group, now_ns);
-            while let Some(batch) = queue.batches.front() {
-                let outcome = match batch.ticket <= confirmed {
+            while let Some(batch) = queue.batches.front_mut() {
+                let outcome = match batch.ticket <= confirmed && (!queue.was_delayed || raft.is_readable(group)) {
                     true => Some(Outcome::Answer(Freshness::Current)),
                     false => unconfirmed_outcome(raft, replicas, group, batch, now_ns),
                 };
                 let Some(outcome) = outcome else { break };
-                self.counters.respond(replicas, group, &batch.records, outcome);
+                let waiting = batch.records.get(batch.done..).unwrap_or_default();
+                let rest = self.responder.respond(replicas, group, waiting, outcome);
+                if !rest.is_empty() && now_ns < batch.deadline_ns {
+                    (batch.done, queue.was_delayed) = (batch.records.len() - rest.len(), true);
+                    break;
+                }
+                self.responder.respond(replicas, group, rest, Outcome::Refuse(OVERLOADED));
                 queue.bytes -= batch.records.len();
                 self.bytes -= batch.records.len();
                 queue.batches.pop_front();
@@ -123,7 +178,8 @@ impl DirectGets {
 
     /// Returns when `advance` must run again if no packet arrives.
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        (!self.queues.is_empty()).then(|| self.clock.elapsed_ns() + POLL_NS)
+        let interval_ns = if self.responder.output.has_waiting { OUTPUT_POLL_NS } else { POLL_NS };
+        (!self.queues.is_empty()).then(|| self.clock.elapsed_ns() + interval_ns)
     }
 
     /// Tells the control plane which replicas should start or stop receiving requests.
@@ -149,7 +205,8 @@ impl DirectGets {
         let queue = self.queues.remove(&group).unwrap_or_default();
         self.bytes -= queue.bytes;
         for batch in queue.batches {
-            self.counters.respond(replicas, group, &batch.records, Outcome::Refuse(UNAVAILABLE));
+            let waiting = batch.records.get(batch.done..).unwrap_or_default();
+            self.responder.respond(replicas, group, waiting, Outcome::Refuse(UNAVAILABLE));
         }
     }
 
@@ -178,16 +235,22 @@ fn unconfirmed_outcome(raft: &Raft, replicas: &Replicas, group: u32, batch: &Bat
     (is_overdue || now_ns >= since_ns + LEADERLESS_NS).then_some(outcome)
 }
 
-impl ReadCounters {
-    /// Responds to each request in `records` and counts the result.
-    fn respond(&mut self, replicas: &mut Replicas, group: u32, records: &[u8], outcome: Outcome) {
+impl Responder {
+    /// Responds to the requests in `records`. Returns those whose answers must wait for the router.
+    fn respond<'a>(&mut self, replicas: &mut Replicas, group: u32, records: &'a [u8], outcome: Outcome) -> &'a [u8] {
+        if records.is_empty() {
+            return records;
+        }
         // A damaged leader may have the best copy, so it answers until another replica takes over.
         let may_answer = replicas.get(group).is_some_and(|replica| replica.is_leader()) || is_intact(replicas, group);
-        let has_reply = |record: &Record<'_>| !record.reply.is_empty();
-        replicas.update(group, |stream, effects| {
+        let room = if matches!(outcome, Outcome::Answer(_)) { self.output.room(group) } else { usize::MAX };
+        let rest = replicas.update(group, |stream, effects| {
             let address = Address { account: stream.setup().account, watch: 0 };
-            for record in stream_input::records(records).filter(has_reply) {
+            let (start, mut rest) = (effects.outgoing.len(), records);
+            while effects.outgoing.len() - start < room {
+                let Some(record) = take_record(&mut rest) else { break };
                 let answered = match outcome {
+                    _ if record.reply.is_empty() => continue,
                     Outcome::Answer(freshness) if may_answer => {
                         stream.direct_get(&to_message(&record, 0), freshness, effects).ok_or(UNAVAILABLE)
                     }
@@ -196,14 +259,26 @@ impl ReadCounters {
                 };
                 match answered {
                     Ok(Freshness::Current) => {}
-                    Ok(Freshness::NoLeader) => self.no_leader += 1,
-                    Ok(Freshness::Mirror) => self.mirror += 1,
+                    Ok(Freshness::NoLeader) => self.counters.no_leader += 1,
+                    Ok(Freshness::Mirror) => self.counters.mirror += 1,
                     Err(status) => {
-                        self.refused += 1;
+                        self.counters.refused += 1;
                         effects.send(address, record.reply, b"", status, b"");
                     }
                 }
             }
+            self.output.add(group, effects.outgoing.len() - start);
+            self.output.has_waiting |= !rest.is_empty();
+            rest
         });
+        rest.unwrap_or_default()
     }
+}
+
+/// Removes the first record, which starts with the length of its remainder.
+fn take_record<'a>(records: &mut &'a [u8]) -> Option<Record<'a>> {
+    let all = std::mem::take(records);
+    let (first, rest) = all.split_at_checked(4 + u32::from_le_bytes(*all.first_chunk()?) as usize)?;
+    *records = rest;
+    stream_input::records(first).next()
 }

@@ -10,7 +10,7 @@ use crate::store::{BlockStorage, Filter, Message, Store};
 
 /// Maximum subjects in a `multi_last` result.
 const SUBJECTS_MAX: usize = 1024;
-/// Default `max_bytes` of a batch response.
+/// The default and the largest `max_bytes` of a batch response.
 const BYTES_MAX: i64 = 64 << 20;
 
 const BAD_REQUEST: &str = "408 Bad Request";
@@ -153,7 +153,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         mut next_after: impl FnMut(&mut Store<B>, u64) -> Option<u64>,
     ) -> BatchPosition {
         let mut position = BatchPosition { pending: total, last_seq: 0 };
-        let mut bytes_left = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes };
+        let mut bytes_left = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes.min(BYTES_MAX) };
         let limit = if request.batch > 0 { request.batch } else { i64::MAX };
         for _ in 0..limit {
             let Some(seq) = next_after(self.store, position.last_seq) else { break };

@@ -178,6 +178,9 @@ impl StreamWorker {
             // Publishers can fill the next batch while this one is written.
             self.exchange.wake_forwarder();
         }
+        if !self.exchange.has_output_backlog() {
+            self.direct_gets.renew_output();
+        }
         for messages in inbox.intake {
             self.dispatch(&messages);
             self.exchange.recycle(messages);

@@ -137,3 +137,39 @@ fn queue_is_bounded_and_ends_with_its_stream() {
     cluster.step();
     assert_eq!(cluster.sent.iter().filter(|sent| sent.headers.contains("503")).count(), 8);
 }
+
+#[test]
+fn large_answers_wait_for_the_router() {
+    for count in [1, 3] {
+        let (mut cluster, _) = Cluster::with_stream(count);
+        cluster.publish(1, &vec![b'x'; 1 << 20]);
+        let node = cluster.leader(GROUP);
+        cluster.member(node).exchange.set_congested(true);
+        cluster.sent.clear();
+        (0..20).for_each(|_| cluster.client_send(node, InboundKind::DirectGet, LAST, b""));
+        (0..100).for_each(|_| cluster.step());
+        assert_eq!(cluster.sent.len(), 2);
+        cluster.member(node).exchange.set_congested(false);
+        cluster.wait_for("all answers", |cluster| cluster.sent.len() == 20);
+        assert!(cluster.sent.iter().all(|sent| sent.payload.len() == 1 << 20));
+        cluster.member(node).exchange.set_congested(true);
+        assert_eq!(cluster.get(node, LAST, "").headers, "NATS/1.0 429 Too Many Requests\r\n\r\n");
+    }
+}
+
+#[test]
+fn delayed_request_is_not_answered_from_a_rebuilding_replica() {
+    let mut cluster = Cluster::readable(CONFIG);
+    cluster.publish(1, &vec![b'x'; 1 << 20]);
+    let follower = cluster.leader(GROUP) % 3 + 1;
+    cluster.member(follower).exchange.set_congested(true);
+    cluster.sent.clear();
+    (0..3).for_each(|_| cluster.client_send(follower, InboundKind::DirectGet, LAST, b""));
+    cluster.wait_for("two answers", |cluster| cluster.sent.len() == 2);
+    cluster.member(follower).is_partitioned = true;
+    cluster.member(follower).exchange.set_congested(false);
+    let worker = cluster.worker(follower);
+    assert!(worker.lifecycle.rebuild(&mut worker.raft, &mut worker.replicas, &mut worker.snapshots, GROUP, "test"));
+    cluster.wait_for("the last answer", |cluster| cluster.sent.len() == 3);
+    assert_eq!(cluster.sent[2].headers, "NATS/1.0 503 Replica Unavailable\r\n\r\n");
+}
