@@ -186,6 +186,17 @@ async def test_letters_stay_in_their_account_and_within_its_limits(server, js):
     assert await read_payloads(js, "DEAD") == []
 
 
+async def test_backlog_drains_through_a_nearly_full_account(server):
+    async with jetstream_client(server, "small") as small:
+        await create_streams(small)
+        await small.api("STREAM.DELETE.DEAD")
+        for _ in range(6):
+            await small.publish("JOBS.a", bytes(1000))
+            await respond(small, b"+TERM")
+        await small.create_stream("DEAD")
+        await wait_until_moved(small, 6)
+
+
 async def test_redrive_filters_and_restores_messages(server, js):
     await create_streams(js)
     await js.publish("JOBS.a", b"one", "Tag: 1", "Tag: 2", "Nats-Msg-Id: 1")

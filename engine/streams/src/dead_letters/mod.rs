@@ -39,6 +39,12 @@ pub fn has_dead_letters(payload: &[u8]) -> bool {
     payload.first() == Some(&BATCH)
 }
 
+/// Iterates over the batches that consist of the first letter of a batch, of its first two, and so on.
+pub fn dead_letter_prefixes(payload: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let batch = payload.strip_prefix(&[BATCH]).map(Reader).and_then(Batch::read);
+    batch.into_iter().flat_map(Batch::remainders).filter_map(|bytes| payload.get(..payload.len() - bytes))
+}
+
 impl DeadLetters {
     pub(crate) fn outbox(&self) -> &Outbox {
         &self.outbox

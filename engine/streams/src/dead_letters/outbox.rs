@@ -5,13 +5,16 @@ use std::collections::BTreeMap;
 use serde_json::{json, Value};
 
 use super::letter::Letter;
-use super::queue::Queue;
+use super::queue::{Load, Queue};
 use super::wire::{read_text, Receipt};
 use crate::api::{Effects, StreamContext};
 use crate::consumer::{Consumer, Consumers, DeadLetterGate, GiveUpRecord};
 use crate::encoding::binary::{Reader, Writer};
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Store};
+
+/// All queues together have the limits of this many. Otherwise each change of a consumer's target could add a full one.
+const FULL_QUEUES_MAX: usize = 8;
 
 /// A stream's waiting dead letters. They outlive their consumers.
 #[derive(Debug, Default)]
@@ -38,11 +41,13 @@ impl Outbox {
         if self.epoch == 0 {
             self.epoch = self.last_id;
         }
-        let queue = self.queues.entry(target.into()).or_default();
-        let was_backlogged = queue.is_backlogged();
-        queue.push(Letter::new(self.last_id, consumer.name.clone(), record, queue.may_copy(), contents.store_mut()));
+        let (target, name) = (target.to_string(), consumer.name.clone());
+        let before = self.backlogs(&target);
+        let may_copy = self.load(&target).may_copy(1) && self.total_load().may_copy(FULL_QUEUES_MAX);
+        let letter = Letter::new(self.last_id, name, record, may_copy, contents.store_mut());
+        self.queues.entry(target.clone()).or_default().push(letter);
         contents.holds_mut().add(record.seq);
-        if queue.is_backlogged() != was_backlogged {
+        if self.backlogs(&target) != before {
             self.update_gates(contents.consumers_mut(), ctx.is_leader);
         }
     }
@@ -55,8 +60,8 @@ impl Outbox {
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) {
+        let before = self.backlogs(receipt.target);
         let Some(queue) = self.queues.get_mut(receipt.target) else { return };
-        let was_backlogged = queue.is_backlogged();
         while let Some(letter) = queue.pop_through(receipt.last_id) {
             if ctx.is_leader && (!is_stored || letter.lacks_content(contents.store())) {
                 let event = json!({
@@ -70,13 +75,25 @@ impl Outbox {
                 contents.release_consumed(letter.seq, ctx);
             }
         }
-        let is_backlogged = queue.is_backlogged();
         if queue.letters().is_empty() {
             self.queues.remove(receipt.target);
         }
-        if is_backlogged != was_backlogged {
+        if self.backlogs(receipt.target) != before {
             self.update_gates(contents.consumers_mut(), ctx.is_leader);
         }
+    }
+
+    fn load(&self, target: &str) -> Load {
+        self.queues.get(target).map(Queue::load).unwrap_or_default()
+    }
+
+    fn total_load(&self) -> Load {
+        self.queues.values().map(Queue::load).fold(Load::default(), Load::plus)
+    }
+
+    /// Returns whether the target's queue has reached its limits, and whether all queues together have.
+    fn backlogs(&self, target: &str) -> [bool; 2] {
+        [self.load(target).is_backlogged(1), self.total_load().is_backlogged(FULL_QUEUES_MAX)]
     }
 
     /// Drops the copies of a message that was securely deleted.
@@ -91,7 +108,7 @@ impl Outbox {
     pub(super) fn update_gate(&self, consumer: &mut Consumer) {
         consumer.set_dead_letter_gate(match consumer.dead_letter_target() {
             None => DeadLetterGate::Off,
-            Some(target) if self.queues.get(target).is_some_and(Queue::is_backlogged) => DeadLetterGate::Backlogged,
+            Some(target) if self.backlogs(target).contains(&true) => DeadLetterGate::Backlogged,
             Some(_) => DeadLetterGate::Open,
         });
     }

@@ -23,6 +23,29 @@ const RETRY_STEP_NS: i64 = 500_000_000;
 const ATTEMPTS_BEFORE_REPORT: i64 = 4;
 const NO_RESPONSE: &str = "the stream does not exist or has no leader";
 
+/// The size of one queue or of several.
+#[derive(Debug, Default, Clone, Copy)]
+pub(super) struct Load {
+    letters: usize,
+    copied_bytes: usize,
+}
+
+impl Load {
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self { letters: self.letters + other.letters, copied_bytes: self.copied_bytes + other.copied_bytes }
+    }
+
+    /// Compares with the limit of `targets` queues.
+    pub(super) fn may_copy(self, targets: usize) -> bool {
+        self.copied_bytes < targets * COPIED_BYTES_MAX
+    }
+
+    /// Compares with the limits of `targets` queues.
+    pub(super) fn is_backlogged(self, targets: usize) -> bool {
+        self.letters >= targets * BACKLOG_LETTERS || self.copied_bytes >= targets * BACKLOG_BYTES
+    }
+}
+
 /// The leader's attempts to send the first letter. Not replicated.
 #[derive(Debug, Default)]
 struct Attempts {
@@ -50,12 +73,8 @@ impl Queue {
         self.copied_bytes
     }
 
-    pub(super) fn may_copy(&self) -> bool {
-        self.copied_bytes < COPIED_BYTES_MAX
-    }
-
-    pub(super) fn is_backlogged(&self) -> bool {
-        self.letters.len() >= BACKLOG_LETTERS || self.copied_bytes >= BACKLOG_BYTES
+    pub(super) fn load(&self) -> Load {
+        Load { letters: self.letters.len(), copied_bytes: self.copied_bytes }
     }
 
     pub(super) fn error(&self) -> &str {

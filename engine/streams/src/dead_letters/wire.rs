@@ -40,10 +40,12 @@ impl<'a> Batch<'a> {
     /// Iterates over the letters with their IDs, which ascend.
     pub(super) fn letters(&self) -> impl Iterator<Item = (u64, InboundMessage<'a>)> {
         let mut rest = self.letters;
-        std::iter::from_fn(move || {
-            let (id, subject, headers, payload) = (rest.u64()?, rest.string()?, rest.string()?, rest.string()?);
-            Some((id, InboundMessage { subject, headers, payload, ..InboundMessage::default() }))
-        })
+        std::iter::from_fn(move || read_letter(&mut rest))
+    }
+
+    /// Iterates over the number of bytes that follow each letter.
+    pub(super) fn remainders(mut self) -> impl Iterator<Item = usize> + 'a {
+        std::iter::from_fn(move || read_letter(&mut self.letters).map(|_| self.letters.0.len()))
     }
 
     pub(super) fn respond(&self, last_id: u64, error: &str, setup: &StreamSetup, out: &mut Effects) {
@@ -79,6 +81,11 @@ impl<'a> Receipt<'a> {
         let target = read_text(&mut rest)?;
         Some(Self { target, epoch: rest.u64()?, last_id: rest.u64()?, error: read_text(&mut rest)? })
     }
+}
+
+fn read_letter<'a>(rest: &mut Reader<'a>) -> Option<(u64, InboundMessage<'a>)> {
+    let (id, subject, headers, payload) = (rest.u64()?, rest.string()?, rest.string()?, rest.string()?);
+    Some((id, InboundMessage { subject, headers, payload, ..InboundMessage::default() }))
 }
 
 pub(super) fn read_text<'a>(rest: &mut Reader<'a>) -> Option<&'a str> {

@@ -31,7 +31,7 @@ pub use crate::api::{
     decode_messages, Address, ApiError, Discard, Effects, OutgoingMessage, RepublishConfig, Retention, Storage,
     StreamConfig, StreamSetup, TransformConfig, CLOCK_STEP_NS,
 };
-pub use crate::dead_letters::has_dead_letters;
+pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};
 pub use crate::publish::{BatchLimits, OpenBatches};
 pub use checkpoint::{OpenError, OpenReport};
 pub use digest::Digest;

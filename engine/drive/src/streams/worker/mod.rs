@@ -21,7 +21,7 @@ use natsfleet_core::role_link::trace::TRACED_PUBLISH;
 use natsfleet_streams::entry::InboundMessage;
 use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
-use natsfleet_streams::stream::{has_dead_letters, ApiError, InboundKind};
+use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind};
 
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
@@ -270,8 +270,16 @@ impl StreamWorker {
     fn receive_dead_letters(&mut self, group: u32, batch: &[u8]) {
         let now_ns = self.clock.wall_ns();
         for stream_input::Record { payload, .. } in stream_input::records(batch) {
-            let rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
-            let message = InboundMessage { payload, ..InboundMessage::default() };
+            let mut rejection = has_dead_letters(payload).then(|| self.check_publish(group, payload.len() as u64));
+            let mut admitted = payload;
+            if rejection.as_ref().and_then(Option::as_ref).is_some_and(|error| !error.is(ErrorCode::StoreFailed)) {
+                // The origin may share the quota, and frees its part only as letters are stored.
+                let fits = |part: &&[u8]| self.check_publish(group, part.len() as u64).is_none();
+                if let Some(part) = dead_letter_prefixes(payload).take_while(fits).last() {
+                    (admitted, rejection) = (part, None);
+                }
+            }
+            let message = InboundMessage { payload: admitted, ..InboundMessage::default() };
             self.replicas.update(group, |stream, out| match rejection.flatten() {
                 Some(error) => stream.reject_dead_letters(payload, &error, out),
                 None => stream.handle_inbound(InboundKind::DeadLetter, message, now_ns, out),

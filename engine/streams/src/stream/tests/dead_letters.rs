@@ -173,6 +173,23 @@ fn backlog_bounds_memory_and_stops_new_deliveries() {
 }
 
 #[test]
+fn backlog_is_bounded_across_targets() {
+    let (mut origin, payload) = (start("S", json!({"max_msgs": 4})), "x".repeat(1 << 20));
+    for round in 0..40 {
+        let mut command = create_consumer();
+        command["create_consumer"]["config"]["metadata"]["natsfleet.dead_letter.stream"] = json!(format!("D{round}"));
+        origin.command(command).unwrap();
+        (0..4).for_each(|_| drop(origin.publish("a.b", &payload)));
+        origin.inject(InboundKind::Pull, "c", "inbox", b"4");
+        origin.sent();
+        origin.advance(30 * SECOND);
+        take(&mut origin);
+    }
+    assert!((64 << 20..=128 << 20).contains(&origin.stream.dead_letters.outbox().copied_bytes()));
+    assert_eq!(info(&mut origin)["held_back"], "too many dead letters wait for their stream");
+}
+
+#[test]
 fn recreated_origin_is_not_mistaken_for_its_predecessor() {
     let mut target = start("D", json!({}));
     // The second origin's clock is behind.
