@@ -43,6 +43,9 @@ class NotificationHandler:
         if notification.kind == "gap":
             self._source_links.on_gap(group, notification.source)
             return
+        if notification.kind == "source_looped":
+            self._source_links.on_loop(group, notification.source)
+            return
         if notification.kind.startswith("dead_letter"):
             self._log_dead_letters(f"{account.name} > {stream.name}", notification)
             return

@@ -82,6 +82,12 @@ class SourceLinks:
             if link.number == number:
                 link.on_gap()
 
+    def on_loop(self, group: int, number: int) -> None:
+        """Report that the link with this number skips messages at the hop limit."""
+        for link in self._links.get(group, ()):
+            if link.number == number:
+                link.warn("skipping messages that have reached the hop limit; remove the cycle of sources")
+
     async def build_info(self, stream: Stream) -> JsonObject:
         """Return the `mirror` or `sources` field of stream info."""
         links = self._links.get(stream.group)

@@ -8,6 +8,7 @@ from tests.conformance.jetstream.test_mirrors_and_sources import get_headers
 from tests.conformance.jetstream.test_sourcing_rules import get_payload, wait_for_state
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import jetstream_client
+from tests.kit.servers import ServerKind
 
 EXISTING = {"name": "C", "deliver_subject": "feed"}
 
@@ -76,3 +77,29 @@ async def test_account_limit_stops_a_source_and_shows_in_info(fleet):
         assert (await js.api("STREAM.PURGE.OUT"))["purged"] == 1
         assert await get_payload(js, "OUT", 2) == b"2" * 3000
         assert not await get_error()
+
+
+async def test_headers_at_the_size_limit_do_not_stop_a_source(fleet):
+    fleet.start("n1", fleet.jetstream("n1"))
+    async with jetstream_client(fleet["n1"]) as js:
+        await js.create_stream("IN")
+        await js.create_stream("OUT", sources=[{"name": "IN"}])
+        await js.api("STREAM.CREATE.COPY", name="COPY", mirror={"name": "OUT"})
+        await js.publish("IN.a", b"1", "Padding: " + "x" * 65_500)
+        assert await get_payload(js, "COPY", 1) == b"1"
+
+
+async def test_cycle_across_domains_ends() -> None:
+    async with two_sites((ServerKind.NATSFLEET, ServerKind.NATSFLEET)) as (hub, leaf):
+        await wait_for_api(leaf, "$JS.HUB.API")
+        await wait_for_api(hub, "$JS.LEAF.API")
+        await hub.create_stream("A", sources=[{"name": "B", "external": {"api": "$JS.LEAF.API"}}])
+        await leaf.create_stream("B", sources=[{"name": "A", "external": {"api": "$JS.HUB.API"}}])
+        for copies in (5, 10):
+            await hub.publish("A.a", b"x", "Natsfleet-Source-Hops: 100")
+
+            async def has_read_all_of_b(copies: int = copies) -> bool:
+                return bool((await hub.api("STREAM.INFO.A"))["sources"][0].get("seq", 0) >= copies)
+
+            await eventually(has_read_all_of_b, within_s=30)
+            assert [(await hub.state("A"))["messages"], (await leaf.state("B"))["messages"]] == [copies, copies]

@@ -1,6 +1,7 @@
 //! Checks and stores mirrored and sourced messages from format 2 on.
 //!
 //! The origin has validated the headers, so one for a feature that this stream disables is stored without effect.
+//! Their size limit does not apply: streams add headers of their own, and no update could admit the message.
 
 use super::counters::add_to_counter;
 use super::delivery::find_header;
@@ -9,7 +10,7 @@ use crate::api::{ApiError, Discard, StreamConfig, StreamContext};
 use crate::encoding::headers::{parse_ttl, PublishHeaders, Ttl};
 use crate::entry::InboundMessage;
 use crate::error_codes::ErrorCode;
-use crate::publish::{check_discard_new, Ingest, StagedTotals, HEADERS_BYTES_MAX, RECORD_BYTES_MAX};
+use crate::publish::{check_discard_new, Ingest, StagedTotals, RECORD_BYTES_MAX};
 use crate::retention::Contents;
 use crate::store::{BlockStorage, Store};
 use natsfleet_core::subjects::subject::has_wildcard;
@@ -104,8 +105,6 @@ fn check_limits(
     let size = store.message_size(subject.len(), headers.len(), payload.len());
     if size > RECORD_BYTES_MAX || (0..(headers.len() + payload.len()) as i64).contains(&config.max_msg_size) {
         Err(Rejection::Invalid(ErrorCode::MessageTooLarge.into()))
-    } else if headers.len() > HEADERS_BYTES_MAX {
-        Err(Rejection::Invalid(ErrorCode::HeadersTooLarge.into()))
     } else if fits(subject, size, rolls_up, store, config) {
         Ok(())
     } else if (1..size as i64).contains(&config.max_bytes) {

@@ -1,6 +1,11 @@
 //! Reads the reply subject and the headers of a delivery from the origin.
 
-use crate::encoding::headers::{fields, push_line};
+use crate::encoding::headers::{fields, push_line, push_number};
+
+/// How many external sources a message has passed since it was first sourced. Absent for 0.
+const HOPS: &str = "Natsfleet-Source-Hops";
+/// Validation cannot see a cycle that leaves the account or domain, so its messages end after this many hops.
+const HOPS_MAX: u64 = 8;
 
 /// Metadata from the reply subject of a delivery.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,13 +36,25 @@ pub(super) fn parse_delivery_metadata(reply: &[u8]) -> Option<DeliveryMetadata<'
     })
 }
 
+/// Returns `None` for a message that was never sourced, whose publisher may have set the header.
+fn count_hops(headers: &[u8]) -> Option<u64> {
+    find_header(headers, "Nats-Stream-Source")?;
+    Some(find_header(headers, HOPS).and_then(|hops| std::str::from_utf8(hops).ok()?.parse().ok()).unwrap_or(0))
+}
+
+/// Returns whether the result of `copy_headers` belongs to a message that is going round a cycle.
+pub(super) fn exceeds_hop_limit(headers: &[u8]) -> bool {
+    count_hops(headers).is_some_and(|hops| hops > HOPS_MAX)
+}
+
 /// Copies headers, except those that only applied to the origin. `source`, if given, replaces any `Nats-Stream-Source`.
-pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&str>) {
+pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&str>, is_external: bool) {
     const VERSION: &[u8] = b"NATS/1.0\r\n";
     let is_stale = |line: &[u8]| {
         line.starts_with(b"Nats-Expected-")
             || line.starts_with(b"Nats-Batch-")
             || (source.is_some() && line.starts_with(b"Nats-Stream-Source:"))
+            || (source.is_some() && line.strip_prefix(HOPS.as_bytes()).is_some_and(|rest| rest.starts_with(b":")))
     };
     out.clear();
     let lines = headers.strip_suffix(b"\r\n").unwrap_or(VERSION).split_inclusive(|&byte| byte == b'\n');
@@ -50,6 +67,9 @@ pub(super) fn copy_headers(out: &mut Vec<u8>, headers: &[u8], source: Option<&st
     }
     if let Some(source) = source {
         push_line(out, "Nats-Stream-Source", source.as_bytes());
+        if let Some(hops @ 1..) = count_hops(headers).map(|hops| hops.saturating_add(is_external.into())) {
+            push_number(out, HOPS, hops);
+        }
     }
     match out == VERSION {
         true => out.clear(),

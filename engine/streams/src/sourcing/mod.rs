@@ -31,7 +31,7 @@ use crate::publish::Ingest;
 use crate::retention::{Contents, Loading};
 use crate::store::BlockStorage;
 use admission::Rejection;
-use delivery::parse_delivery_metadata;
+use delivery::{exceeds_hop_limit, parse_delivery_metadata};
 use origin::{parse_origins, Origin};
 use record::RESTORED;
 use subscription::SourceSubscription;
@@ -59,6 +59,8 @@ impl SourceProgress {
 enum Outcome {
     /// It was stored now or earlier, or has a duplicate ID.
     Stored,
+    /// It was skipped at the hop limit.
+    Looped,
     /// Its predecessor was not stored.
     OutOfOrder,
     Rejected(Rejection),
@@ -171,11 +173,13 @@ impl Sourcing {
             Outcome::Stored
         } else if previous > last_seq {
             Outcome::OutOfOrder
+        } else if origin.is_external_source() && exceeds_hop_limit(sourced.message.headers) {
+            Outcome::Looped
         } else {
             admission::store(&sourced, origin.is_mirror(), ingest, contents, ctx)
                 .map_or_else(Outcome::Rejected, |()| Outcome::Stored)
         };
-        if seq > last_seq && matches!(outcome, Outcome::Stored) {
+        if seq > last_seq && matches!(outcome, Outcome::Stored | Outcome::Looped) {
             progress.seq = seq;
             identity.clone_into(&mut progress.identity);
         }

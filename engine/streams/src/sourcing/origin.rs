@@ -32,6 +32,8 @@ pub(super) struct Origin {
     /// Stable key, independent of the source's position in the configuration.
     key: u64,
     is_mirror: bool,
+    /// A source, not a mirror, whose origin is in another account or domain.
+    is_external_source: bool,
     transforms: Vec<Transform>,
     /// The stream's own `subject_transform`, which follows those of the source.
     stream_transform: Option<Transform>,
@@ -49,6 +51,10 @@ impl Origin {
 
     pub(super) fn is_mirror(&self) -> bool {
         self.is_mirror
+    }
+
+    pub(super) fn is_external_source(&self) -> bool {
+        self.is_external_source
     }
 
     pub(super) fn name(&self) -> &str {
@@ -108,6 +114,7 @@ fn build_origin(is_mirror: bool, value: &Value, config: &StreamConfig) -> Origin
     Origin {
         key: siphash((0, u64::from(is_mirror)), text.as_bytes()),
         is_mirror,
+        is_external_source: !is_mirror && source.external.get("api").is_some_and(|api| api != ""),
         transforms: transforms
             .iter()
             .filter_map(|transform| compile_transform(&transform.src, &transform.dest))

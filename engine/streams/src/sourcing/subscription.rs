@@ -43,6 +43,8 @@ pub(super) struct SourceSubscription {
     consumer: AttachSource,
     /// A gap was reported, so further deliveries are ignored.
     has_gap: bool,
+    /// A message at the hop limit was reported.
+    has_looped: bool,
     received: Position,
     /// Origin sequence of the last message that was stored or skipped as a duplicate.
     stored_seq: u64,
@@ -110,6 +112,7 @@ impl SourceSubscription {
             &mut self.headers,
             message.headers,
             origin.source_header(label, seq, subject, identity).as_deref(),
+            origin.is_external_source(),
         );
         let subject = origin.map_subject(subject, ctx.rng);
         let message =
@@ -170,8 +173,11 @@ impl SourceSubscription {
         if sourced.identity != self.consumer.identity.as_bytes() || sourced.seq > self.received.seq {
             return; // from the previous consumer
         }
+        if matches!(outcome, Outcome::Looped) && !std::mem::replace(&mut self.has_looped, true) {
+            ctx.out.events.push(json!({"what": "source_looped", "source": self.consumer.link}).to_string());
+        }
         match outcome {
-            Outcome::Stored => {
+            Outcome::Stored | Outcome::Looped => {
                 self.stored_seq = self.stored_seq.max(sourced.seq);
                 if !self.has_gap {
                     self.error = None;
