@@ -39,7 +39,7 @@ use fast_batch::{is_fast_batch, FastBatches};
 use pub_ack::{PubAckWriter, PublishOutcome};
 use records::PublisherRecord;
 
-pub(crate) use admission::{HEADERS_BYTES_MAX, RECORD_BYTES_MAX};
+pub(crate) use admission::RECORD_BYTES_MAX;
 pub(crate) use counters::BigInt;
 pub(crate) use validation::{check_discard_new, StagedTotals};
 
