@@ -190,10 +190,10 @@ class MetaStateMachine:
         """Whether a stream was ever created."""
         return self._next_group > FIRST_GROUP
 
-    def snapshot(self) -> str:
-        """Serialize the state as JSON."""
+    def snapshot(self, *, format_min: int = 1) -> str:
+        """Serialize the state as JSON. `format_min` raises the snapshot's version without changing the state."""
         snapshot = _Snapshot(
-            version=min(self.store_format, max(VERSIONS)),
+            version=min(max(self.store_format, format_min), max(VERSIONS)),
             applied=self.applied,
             next_group=self._next_group,
             streams=list(self.assignments.values()),
@@ -206,11 +206,14 @@ class MetaStateMachine:
         )
         return json.dumps(to_json(snapshot))
 
-    def restore(self, text: str) -> None:
-        """Replace the state with a snapshot. Raise ValueError for an unsupported version."""
+    def restore(self, text: str) -> int:
+        """Replace the state with a snapshot and return its version. Raise ValueError if that is unsupported."""
         state = json.loads(text)
         if state["version"] not in VERSIONS:
-            raise ValueError(f"the meta state has format version {state['version']}, expected at most {max(VERSIONS)}")
+            raise ValueError(
+                f"the meta state has format version {state['version']}, "
+                f"but this release reads only up to {max(VERSIONS)}; run the release that wrote it"
+            )
         snapshot = from_json(state, _Snapshot)
         self.applied = snapshot.applied
         self._next_group = snapshot.next_group
@@ -221,3 +224,4 @@ class MetaStateMachine:
         self.membership_index = snapshot.membership_index
         self.store_format = snapshot.store_format
         self.epoch, self._skipped = snapshot.epoch, snapshot.skipped
+        return snapshot.version

@@ -12,7 +12,7 @@ from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.meta.signals import GroupSignals
 from services.jetstream_node.meta.state_machine import AssignmentChange, MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage.encryption import FileKeys
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.shared.engine.operations import SetFormat, SetRemoved
 from services.shared.files.atomic_write import (
@@ -60,7 +60,10 @@ class MetaStore:
         self._on_change = on_change
         self._checkpoint_index = 0
         self._removed: tuple[int, ...] = ()
-        self._format = 1
+        self._worker_format = 1
+        self._file_format = 1
+        """The format that the checkpoint is marked with. It is ahead of the state until the finalizing entry is replayed."""
+        self._is_abandoned = False
         self._signals = GroupSignals()
         self.machine = MetaStateMachine()
         self._can_checkpoint = can_checkpoint
@@ -82,7 +85,7 @@ class MetaStore:
                 f"JetStream: {error}. The meta state will be recovered from peers; the file was moved to {quarantine_path}"
             )
         if text is not None:
-            self.machine.restore(self._keys.decrypt(text))
+            self._file_format = self.machine.restore(self._keys.decrypt(text))
             if problem := self.format_problem():
                 raise ValueError(problem)
             self._checkpoint_index = self.machine.applied
@@ -102,9 +105,9 @@ class MetaStore:
 
     def checkpoint(self) -> None:
         """Persist the meta state so that the Raft log can be compacted."""
-        if self.machine.applied == self._checkpoint_index or not self._can_checkpoint():
+        if self.machine.applied == self._checkpoint_index or self._is_abandoned or not self._can_checkpoint():
             return
-        state = self.machine.snapshot()
+        state = self.machine.snapshot(format_min=self._file_format)
         if self._try_write(state):
             self._checkpoint_index = self.machine.applied
             self._store.report_checkpoint(self._checkpoint_index, state)
@@ -118,16 +121,22 @@ class MetaStore:
             return False  # the WAL keeps the entries, and the stream worker reports the full disk
         return True
 
-    def _record_format(self) -> None:
-        """Mark the last checkpoint with the finalized format, so that an older release refuses the store after a crash."""
-        with suppress(CorruptFileError):  # the next checkpoint replaces the file
+    def _mark_format(self) -> None:
+        """Raise the version of the last checkpoint, so that an older release refuses the store even after a crash.
+
+        The state in it stays that of its index. A new checkpoint is not always possible at this point.
+        """
+        if self._is_abandoned or self.machine.store_format <= self._file_format:
+            return
+        with suppress(CorruptFileError, DecryptionError):  # the next checkpoint replaces the file
             stored = read_meta_state(os.path.dirname(self._path), self._keys)
-            stored.store_format = self.machine.store_format
-            self._try_write(stored.snapshot())
+            if not self._try_write(stored.snapshot(format_min=self.machine.store_format)):
+                return
+        self._file_format = self.machine.store_format
 
     def abandon(self, reason: str) -> None:
         """Quarantine or delete the checkpoint and write no more, because this node is leaving its meta group."""
-        self._can_checkpoint = lambda: False
+        self._is_abandoned = True
         with suppress(FileNotFoundError):
             if self.machine.has_held_streams and os.path.exists(self._path):
                 quarantine_file(self._path, reason=reason)
@@ -139,15 +148,14 @@ class MetaStore:
         if (removed := tuple(self.machine.removed)) != self._removed:
             self._removed = removed
             self._store.operate_nowait(SetRemoved(removed))
-        if self.machine.store_format != self._format:
-            self._format = self.machine.store_format
-            self._store.operate_nowait(SetFormat(self._format))
+        if self.machine.store_format != self._worker_format:
+            self._worker_format = self.machine.store_format
+            self._store.operate_nowait(SetFormat(self._worker_format))
 
     def apply(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed entry and return the stream change, if any."""
         change = self.machine.apply(index, entry)
-        if self.machine.store_format != self._format:
-            self._record_format()
+        self._mark_format()
         if change is not None:
             self._on_change(change)
         self._sync_worker()
@@ -159,7 +167,7 @@ class MetaStore:
     def install_snapshot(self, index: int, state: str) -> None:
         """Replace the state with the leader's snapshot at `index`, and persist it."""
         before = self.machine.by_group
-        self.machine.restore(state)
+        self._file_format = self.machine.restore(state)
         self.machine.applied = index
         after = self.machine.by_group
         for group in sorted({*before, *after}):
