@@ -128,7 +128,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     meta = MetaStore(store, resources.directory, keys=resources.keys, on_change=on_change, can_checkpoint=is_idle)
     requester = Requester(store, publish=resources.engine.publish, use_scopes=options.feature_flags.js_api_reply_v2)
     interest = InterestWatches(store)
-    source_links = SourceLinks(store, requester, domain=domain, log=log)
+    source_links = SourceLinks(store, requester, meta.machine, domain=domain, log=log)
     lifecycle = StreamLifecycle(
         store, domain=domain, source_links=source_links, dead_letters=dead_letters, advise=publisher.advise
     )
@@ -212,6 +212,7 @@ def build_api(core: Core) -> Api:
             info_builder=core.info_builder,
             capacity=capacity,
             settings=settings,
+            machine=core.meta.machine,
             dead_letters=DeadLetterCheck(
                 core.meta, standalone=settings.standalone, has_system_account=publisher.system is not None
             ),

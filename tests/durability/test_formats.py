@@ -60,6 +60,21 @@ async def test_format_2_features_wait_for_finalize(fleet, name):
     await cluster.start().check_serving(count=21, deleted=1)
 
 
+async def test_durable_sourcing_consumer_allows_a_rollback(fleet):
+    """Earlier releases ask for these values on every reconnect, and cannot update a consumer that has others."""
+    unpack("plain", fleet.folder)
+    cluster = OperatedCluster(fleet, 1).start()
+    await cluster.wait_healthy()
+    async with cluster.client() as js:
+        await js.create_stream("JOBS", retention="workqueue")
+        await js.create_stream("COPY", sources=[{"name": "JOBS", "opt_start_seq": 1}])
+        await js.publish("JOBS.new")
+        await js.wait_for_messages("COPY", 1)
+        [consumer] = (await js.api("CONSUMER.LIST.JOBS"))["consumers"]
+    immutable = [consumer["config"].get(key) for key in ("mem_storage", "deliver_policy", "opt_start_seq")]
+    assert immutable == [True, "all", None]
+
+
 async def test_format_1_resolver_directory_authenticates_users(fleet):
     unpack("resolver", fleet.folder)
     fleet.start("n1", (fleet.folder / "nats.conf").read_text().replace("@STORE@", str(fleet.folder)))

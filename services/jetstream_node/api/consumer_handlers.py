@@ -10,6 +10,7 @@ from services.jetstream_node.api import bodies
 from services.jetstream_node.api.dead_letter_check import DeadLetterCheck
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Request, build_consumer_info, paginate
 from services.jetstream_node.consumers import sourcing, validation
+from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.config import with_api_level
@@ -38,7 +39,7 @@ ACTIONS: Final = ("", "create", "update")
 class ConsumerHandlers:
     """Validates and executes consumer requests."""
 
-    __slots__ = ("_capacity", "_dead_letters", "_info_builder", "_lifecycle", "_settings", "_store")
+    __slots__ = ("_capacity", "_dead_letters", "_info_builder", "_lifecycle", "_machine", "_settings", "_store")
 
     def __init__(
         self,
@@ -49,7 +50,9 @@ class ConsumerHandlers:
         capacity: Capacity,
         settings: NodeSettings,
         dead_letters: DeadLetterCheck,
+        machine: MetaStateMachine,
     ) -> None:
+        self._machine = machine
         self._lifecycle = lifecycle
         self._store = store
         self._info_builder = info_builder
@@ -105,6 +108,8 @@ class ConsumerHandlers:
         account, stream = request.account, request.stream()
         token = short_hash(f"{stream.name} {request.now_ns}")
         check_identity(stream, config, request.headers)
+        if self._machine.store_format == 1:
+            config = sourcing.adapt_to_format_1(config, stream=stream)
         config = sourcing.adapt_config(config, stream=stream, token=token)
         await self._dead_letters.check(account, stream, config)
         name = config.name or token

@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link
@@ -31,7 +32,10 @@ HANDOVER_TIMEOUT_S: Final = 30.0
 class SourceLinks:
     """Runs one task for each mirror and source."""
 
-    def __init__(self, store: StreamStore, requester: Requester, *, domain: str, log: Logger) -> None:
+    def __init__(
+        self, store: StreamStore, requester: Requester, machine: MetaStateMachine, *, domain: str, log: Logger
+    ) -> None:
+        self._machine = machine
         self._domain = domain
         self._store = store
         self._requester = requester
@@ -56,7 +60,8 @@ class SourceLinks:
         previous = list(self._links.pop(stream.group, ()))
         links = []
         for source in [] if is_staged(stream.config) else list_sources(stream.config):
-            origin = OriginClient(self._requester, account, stream, source, domain=self._domain)
+            in_memory = self._machine.store_format == 1  # after a rollback, no other consumer could be reopened
+            origin = OriginClient(self._requester, account, stream, source, domain=self._domain, in_memory=in_memory)
             if link := next((link for link in previous if link.update(origin)), None):
                 previous.remove(link)
             else:

@@ -75,7 +75,14 @@ class OriginClient:
     """Sends the requests of one mirror or source. Methods raise ApiError."""
 
     def __init__(
-        self, requester: Requester, account: Account, stream: Stream, source: StreamSource, *, domain: str
+        self,
+        requester: Requester,
+        account: Account,
+        stream: Stream,
+        source: StreamSource,
+        *,
+        domain: str,
+        in_memory: bool = False,
     ) -> None:
         self.account: Final = account
         self.stream: Final = stream
@@ -85,7 +92,7 @@ class OriginClient:
         self._requester = requester
         self._domain = domain
         self._supports_sourcing = True
-        self._in_memory = False
+        self._in_memory = in_memory
 
     async def open_consumer(self, progress: SourceView, *, timeout_s: float) -> OriginConsumer:
         """Return a consumer that delivers at least the messages after `progress`."""
