@@ -21,6 +21,7 @@ _ACTIONS: Final = {
     "balance": "transfer stream leadership from the node to spread leaders evenly; run it for every node",
     "finalize": "let the cluster write the newest stored format, which rules out a rollback",
 }
+_WITHOUT_SYSTEM_USER: Final = ". Without such a user, restart the node with `fleet { auto_finalize: true }`"
 
 
 def main(arguments: list[str]) -> int:
@@ -49,9 +50,10 @@ async def _run(options: argparse.Namespace) -> None:
             request = json.dumps({"action": options.action}).encode()
             reply = await client.request(f"$SYS.REQ.SERVER.{server['id']}.MAINTENANCE", request, TIMEOUT_S)
         except nats.errors.Error as error:
+            hint = _WITHOUT_SYSTEM_USER if options.action == "finalize" else ""
             raise CommandError(
                 f"no response from {options.node} ({error}); check that it is running and that "
-                "NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account"
+                f"NATS_URL, NATS_CREDS or NATS_NKEY name a user of the system account{hint}"
             ) from None
     response = json.loads(reply.data)
     if "error" in response:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.wire.jetstream_errors import ErrorCode
+
+HOW_TO_FINALIZE: Final = "with `natsfleet admin finalize NODE`, or restart with `fleet { auto_finalize: true }`"
 
 
 def require_format(machine: MetaStateMachine, version: int, feature: str) -> None:
@@ -14,7 +18,7 @@ def require_format(machine: MetaStateMachine, version: int, feature: str) -> Non
         raise ApiError(
             ErrorCode.API_LEVEL_REQUIRED,
             f"stored format {version} is required for {feature}, but format {machine.store_format} is in use; "
-            "finalize the upgrade",
+            f"finalize the upgrade {HOW_TO_FINALIZE}",
         )
 
 
