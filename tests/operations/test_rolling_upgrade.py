@@ -10,6 +10,7 @@ from collections import Counter
 import pytest
 
 from services.shared.telemetry.release import PRODUCT_VERSION as OLD
+from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.tools.upgrade.deployment import Node
 from services.tools.upgrade.processes import Processes
 from tests.kit.eventually import eventually_blocking
@@ -30,6 +31,7 @@ from tests.operations.plain_cluster import NODE_FLAGS, ROLLING_UPGRADE, edge_sit
 from tests.operations.workload import Workload
 
 NEW = "9.0.0"
+NEW_FORMAT = STORE_FORMAT_MAX + 1
 
 
 @pytest.fixture
@@ -41,7 +43,7 @@ def cluster(host, tmp_path):
 
 @pytest.fixture
 def build(tmp_path):
-    return derived_build(tmp_path / "next", PRODUCT_VERSION=NEW, STORE_FORMAT_MAX=2)
+    return derived_build(tmp_path / "next", PRODUCT_VERSION=NEW, STORE_FORMAT_MAX=NEW_FORMAT)
 
 
 def add_stream(name, *flags, **options):
@@ -90,7 +92,7 @@ def test_broken_build_leaves_cluster_serving(cluster):
 
 def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     add_stream("ORDERS", "--replicas=3")
-    assert "already uses format 1" in roll(cluster, "--finalize")
+    assert f"already uses format {STORE_FORMAT_MAX}" in roll(cluster, "--finalize")
     command = [ROLLING_UPGRADE, "processes", *NODE_FLAGS, "--to", build / "bin/natsfleet"]
     for last_line in ("starting", "[2/"), ("lame duck",), ("starting",):
         with subprocess.Popen(command, cwd=cluster, stdout=subprocess.PIPE, text=True) as script:
@@ -100,14 +102,14 @@ def test_upgrade_resumes_and_finalize_blocks_rollback(cluster, build):
     assert "replaced 2 node(s)" in run(*command, cwd=cluster)
     assert (versions(), message_count("ORDERS")) == ([NEW] * 3, 1)
 
-    assert "finalized at format 2" in roll(cluster, "--finalize")
-    assert "cannot read format 2" in roll(cluster, "--rollback", fails=True)
+    assert f"finalized at format {NEW_FORMAT}" in roll(cluster, "--finalize")
+    assert f"cannot read format {NEW_FORMAT}" in roll(cluster, "--rollback", fails=True)
     processes, node = Processes({}), Node(str(cluster / "n1.pid"), "")
     processes.current_build(node)
     processes.stop(node)
     processes.start(node, str(installed_build() / "bin/natsfleet"))
     eventually_blocking(lambda: processes.exit_report(node))
-    assert "finalized at format version 2" in (cluster / "n1.log").read_text()
+    assert f"finalized at format version {NEW_FORMAT}" in (cluster / "n1.log").read_text()
 
 
 @pytest.mark.parametrize("overrides", [(), ("roles",)], ids=["nodes", "roles"])
