@@ -2,27 +2,28 @@
 
 import json
 import subprocess
-from pathlib import Path
+from itertools import product
 
 import pytest
 
 from services.shared.files.atomic_write import read_checksummed
+from services.shared.telemetry.release import STORE_FORMAT_MAX
+from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.operated import ACCOUNTS, OperatedCluster
-from tests.durability.write_stores import STORES
+from tests.durability.write_stores import STORES, archive_path
 from tests.kit.eventually import eventually
 from tests.kit.servers import ServerKind, expect_start_failure
 from tests.kit.tools import Tool
 
-FORMAT_1 = Path(__file__).parent / "stores/format-1.tar.xz"
 
-
-def unpack(name, folder):
-    subprocess.run(["tar", "-xf", FORMAT_1, "-C", folder, "--strip-components=1", name], check=True)
+def unpack(name, folder, version=1):
+    subprocess.run(["tar", "-xf", archive_path(version), "-C", folder, "--strip-components=1", name], check=True)
 
 
 @pytest.mark.parametrize("name", STORES)
-async def test_format_1_store_opens(fleet, name):
-    unpack(name, fleet.folder)
+@pytest.mark.parametrize("version", range(1, STORE_FORMAT_MAX + 1))
+async def test_store_opens(fleet, version, name):
+    unpack(name, fleet.folder, version)
     count, jetstream = STORES[name]
     cluster = OperatedCluster(fleet, count).start(jetstream=jetstream)
     await cluster.wait_healthy()
@@ -32,6 +33,8 @@ async def test_format_1_store_opens(fleet, name):
         expected = [*(b"order %d" % number for number in range(3, 21)), b"after 20"]
         assert [(await js.next_delivery()).payload for _ in expected] == expected
         assert (await js.publish("ORDERS.new"))["seq"] == 22
+        for check, place in product(CHECKS if version >= 2 else (), PLACES):
+            await check(js, place)
     assert "quarantine" not in fleet.logs()
 
 
@@ -43,7 +46,8 @@ async def test_format_2_features_wait_for_finalize(fleet, name):
     await cluster.wait_for_log("n1", "JetStream uses stored format 1")
     timers = {"name": "TIMERS", "allow_msg_schedules": True}
     async with cluster.client() as js:
-        assert "finalize the upgrade" in await js.expect_api_error("STREAM.CREATE.TIMERS", 10185, **timers)
+        error = await js.expect_api_error("STREAM.CREATE.TIMERS", 10185, **timers)
+    assert "finalize the upgrade with `natsfleet admin finalize" in error and "auto_finalize" in error
     cluster.stop(*cluster.names)
 
     def stored_version():
@@ -58,6 +62,7 @@ async def test_format_2_features_wait_for_finalize(fleet, name):
     for node in cluster.names:
         fleet.kill(node)
     await cluster.start().check_serving(count=21, deleted=1)
+    assert stored_version() == 2
 
 
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):

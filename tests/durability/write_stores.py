@@ -1,4 +1,7 @@
-"""Writes the fixtures of a format: `python -m tests.durability.write_stores RELEASED_NATSFLEET ARCHIVE.tar.xz`."""
+"""Writes the fixtures of a format: `python -m tests.durability.write_stores RELEASED_NATSFLEET FORMAT`.
+
+Once a format is released, its archive must never be written again.
+"""
 
 import sys
 import tarfile
@@ -7,6 +10,7 @@ from pathlib import Path
 
 import trio
 
+from tests.durability.format_2_state import write_state
 from tests.durability.operated import OperatedCluster
 from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
@@ -15,18 +19,26 @@ from tests.topology.layouts import Operator
 STORES = {"plain": (1, ""), "encrypted": (1, "key: fixture"), "cluster": (3, "")}
 
 
-async def write_streams(fleet, count, jetstream, options):
+def archive_path(version):
+    return Path(__file__).parent / f"stores/format-{version}.tar.xz"
+
+
+async def write_streams(fleet, count, jetstream, options, version):
     """Leave 20 messages and a consumer in a checkpoint, and one more message, an ack and a deletion only in the WAL."""
     cluster = OperatedCluster(fleet, count, options=dict.fromkeys(("n1", "n2", "n3"), options))
     await cluster.start(jetstream=jetstream).seed(num_replicas=count)
     async with cluster.client() as js:
         await js.create_consumer("ORDERS", "worker")
+        if version >= 2:
+            await write_state(js, "CHECKPOINT", count)
     cluster.stop(*cluster.names)
     await cluster.start(jetstream=jetstream).check_serving()
     async with cluster.client() as js:
         await js.pull("ORDERS", "worker")
         await js.ack(await js.next_delivery())
         await js.api("STREAM.MSG.DELETE.ORDERS", seq=2, no_erase=True)
+        if version >= 2:
+            await write_state(js, "WAL", count)
 
 
 def write_resolver(fleet, options):
@@ -38,15 +50,15 @@ def write_resolver(fleet, options):
     Path(operator.login(operator.app)["user_credentials"]).rename(fleet.folder / "app.creds")
 
 
-async def main(release, target):
+async def main(release, version):
     options = {"wrapper": ["sh", "-c", 'shift; exec "$0" "$@"', release]}
-    with tarfile.open(target, "w:xz") as archive:
-        for name in (*STORES, "resolver"):
+    with tarfile.open(archive_path(version), "w:xz") as archive:
+        for name in (*STORES, "resolver") if version == 1 else STORES:
             with tempfile.TemporaryDirectory() as folder:
                 with deployment(ServerKind.NATSFLEET, Path(folder)) as fleet:
                     certificates = set(fleet.folder.iterdir())
                     if name in STORES:
-                        await write_streams(fleet, *STORES[name], options)
+                        await write_streams(fleet, *STORES[name], options, version)
                     else:
                         write_resolver(fleet, options)
                 for path in sorted(set(fleet.folder.iterdir()) - certificates):
@@ -54,4 +66,4 @@ async def main(release, target):
 
 
 if __name__ == "__main__":
-    trio.run(main, *sys.argv[1:])
+    trio.run(main, sys.argv[1], int(sys.argv[2]))
