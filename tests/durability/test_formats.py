@@ -67,11 +67,11 @@ async def test_format_2_features_wait_for_finalize(fleet, name):
 
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):
     """Earlier releases ask for these values on every reconnect, and cannot update a consumer that has others."""
-    unpack("plain", fleet.folder)
-    cluster = OperatedCluster(fleet, 1).start()
+    unpack("cluster", fleet.folder)
+    cluster = OperatedCluster(fleet).start()
     await cluster.wait_healthy()
     async with cluster.client() as js:
-        await js.create_stream("JOBS", retention="workqueue")
+        await js.create_stream_when_ready("JOBS", retention="workqueue", num_replicas=3)
         await js.create_stream("COPY", sources=[{"name": "JOBS", "opt_start_seq": 1}])
         await js.publish("JOBS.new")
         await js.wait_for_messages("COPY", 1)

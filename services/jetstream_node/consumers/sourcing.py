@@ -26,6 +26,7 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
             ack_wait=0,
             max_deliver=0,
             inactive_threshold=0,
+            num_replicas=0,  # earlier releases ask for 1, which a replicated origin does not allow
         )
     existing = stream.consumers.get(config.durable_name) if resumes_at_ack_floor(config) else None
     if existing is None:
