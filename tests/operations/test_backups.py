@@ -56,7 +56,7 @@ async def test_truncated_or_oversized_backup_leaves_no_stream(originals, fleet, 
             with pytest.raises(ValueError, match=r"EOF|truncated"):
                 list(split_batches(open_backup(io.BytesIO(cut), StreamBounds()).data))
         archive.write_bytes(cut)
-        for stream, cause in (("JOBS", "unexpected EOF"), ("ORDERS", "insufficient resources")):
+        for stream, cause in (("JOBS", "unexpected EOF"), ("ORDERS", "insufficient storage resources available")):
             assert cause in (await nats.run("-s", url(fleet["n1"]), "stream", "restore", stream, fails=True)).text
         assert (await new.api("STREAM.NAMES"))["total"] == 0
 
