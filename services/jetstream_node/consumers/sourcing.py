@@ -26,6 +26,7 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
             ack_wait=0,
             max_deliver=0,
             inactive_threshold=0,
+            num_replicas=0,  # earlier releases ask for 1, which a replicated origin does not allow
         )
     existing = stream.consumers.get(config.durable_name) if resumes_at_ack_floor(config) else None
     if existing is None:
@@ -38,6 +39,13 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
         opt_start_time=existing.config.opt_start_time,
         mem_storage=existing.config.mem_storage,
     )
+
+
+def adapt_to_format_1(config: ConsumerConfig, *, stream: Stream) -> ConsumerConfig:
+    """Drop the start position of a durable sourcing consumer, which earlier releases cannot reopen if it has one."""
+    if config.direct and config.sourcing and stream.config.retention != "limits":
+        return replace(config, deliver_policy="all", opt_start_seq=0, opt_start_time="")
+    return config
 
 
 def resumes_at_ack_floor(config: ConsumerConfig) -> bool:
