@@ -15,7 +15,8 @@ from services.jetstream_node.streams.registry import Stream
 
 def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> ConsumerConfig:
     """Adapt a sourcing consumer's configuration to the stream's retention policy. `token` makes its name unique."""
-    if config.direct and config.sourcing and config.name:
+    is_internal = config.direct
+    if is_internal and config.sourcing and config.name:
         if stream.config.retention == "limits":
             return replace(config, name=f"{config.name}-{token}")
         config = replace(
@@ -37,7 +38,7 @@ def adapt_config(config: ConsumerConfig, *, stream: Stream, token: str) -> Consu
         deliver_policy=existing.config.deliver_policy,
         opt_start_seq=existing.config.opt_start_seq,
         opt_start_time=existing.config.opt_start_time,
-        mem_storage=existing.config.mem_storage,
+        mem_storage=existing.config.mem_storage if is_internal else config.mem_storage,
     )
 
 

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import signal
+
 import pytest
 
 from tests.conftest import Dial, StartServer
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
+from tests.kit.servers import ServerKind, running_server
 from tests.kit.system_client import system_client
 
 CONFIG = """
@@ -93,3 +96,19 @@ async def test_reservation_cannot_exceed_server_capacity(
         await js.expect_api_error("STREAM.CREATE.S", err_code, name="S", storage=storage, max_bytes=200_000)
         == description
     )
+
+
+async def test_lowered_account_limit_overrides_stream_limit(server_kind: ServerKind, login: Dial) -> None:
+    async with running_server(server_kind, config=CONFIG.replace("max_consumers: 1", "max_consumers: 5")) as server:
+        client = await login(server, user="careful", **{"pass": "x"}, headers=True, no_responders=True)
+        js = await JetStreamClient(client).open()
+        await js.create_stream("A", max_bytes=1000, max_consumers=5)
+        await js.create_consumer("A", "C")
+        server.write_config(CONFIG)
+        server.signal(signal.SIGHUP)
+
+        async def is_lowered() -> bool:
+            return bool((await js.try_api("INFO")).get("limits", {}).get("max_consumers") == 1)
+
+        await eventually(is_lowered)
+        await js.expect_api_error("CONSUMER.CREATE.A.D", 10026, stream_name="A", config={"durable_name": "D"})

@@ -75,7 +75,7 @@ REPORTING = (
     Accepted(
         "stored_positions",
         "With replicas or memory storage, and after a purge, nats-server counts filtered-out messages as delivered. "
-        "It may also start the ack floor at 0.",
+        "It may also start the ack floor at 0, and `last_per_subject` at a transformed subject.",
         _POSITION + "stream_seq:",
         situations.reports_unstored_positions,
     ),
@@ -125,7 +125,7 @@ DIVERGING = (
     Accepted(
         "delivery_update",
         "nats-server keeps the old deliver group, sampling or priority policy.",
-        rf"/push_bound:|METRIC\.CONSUMER\.ACK|Nats-Pin-Id|{_DELIVERY}",
+        rf"/push_bound:|METRIC\.CONSUMER\.ACK|/priority_groups/|{_DELIVERY}",
         situations.changed_delivery,
     ),
     Accepted(
@@ -136,9 +136,26 @@ DIVERGING = (
     ),
     Accepted(
         "start_beyond_end",
-        "nats-server forgets such a start in a restart, and an interest stream keeps the messages before it.",
-        rf"/state/messages:|^restart \S+{_POSITION}",
-        situations.starts_beyond_the_end,
+        "In a restart, nats-server forgets a start position that the stream has not reached.",
+        rf"{_POSITION}|/num_pending:|{_DELIVERY}",
+        situations.restarted_before_the_start,
+    ),
+    Accepted(
+        "interest_cleanup",
+        "nats-server keeps unwanted messages before a consumer's start, and after a change to interest retention.",
+        r"/state/messages:",
+        situations.has_unwanted_messages,
+    ),
+    Accepted(
+        "ack_after_reset",
+        "nats-server removes a message on an ack for a delivery that a reset has cancelled.",
+        r"^ack \S+/state/messages:",
+        situations.reset_consumer,
+    ),
+    Accepted(
+        "resumed_delivery",
+        "After an early resume, or a purge of pending messages, nats-server delivers only at the next event.",
+        r'^(STREAM\.PURGE|CONSUMER\.PAUSE) (inbox#|push#)/[0#]: "<absent>" != ',
     ),
     Accepted(
         "purge_by_subject",

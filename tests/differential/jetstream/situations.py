@@ -96,7 +96,8 @@ def limits_replicated_memory_stream(history: History) -> bool:
 def reports_unstored_positions(history: History) -> bool:
     in_memory = history.has("STREAM", storage="memory") or history.has("CONSUMER", mem_storage=True)
     is_filtered = any(map(_filters, history.infos("CONSUMER")))
-    return in_memory or is_clustered(history) or (is_filtered and bool(history.did("STREAM.PURGE")))
+    is_mapped = history.has("STREAM", subject_transform=True) and delivers_last_per_subject(history)
+    return in_memory or is_clustered(history) or is_mapped or (is_filtered and bool(history.did("STREAM.PURGE")))
 
 
 def made_consumer_durable(history: History) -> bool:
@@ -117,7 +118,7 @@ def changed_filter(history: History) -> bool:
     )
 
 
-def starts_beyond_the_end(history: History) -> bool:
+def _starts_beyond_the_end(history: History) -> bool:
     """A consumer or mirror was created or reset at a position that its stream had not reached."""
     if history.has("CONSUMER", opt_start_time=FUTURE):
         return True
@@ -130,6 +131,19 @@ def starts_beyond_the_end(history: History) -> bool:
         if max(starts, default=0) > last_seq + 1:
             return True
     return False
+
+
+def restarted_before_the_start(history: History) -> bool:
+    return bool(history.did("restart")) and _starts_beyond_the_end(history)
+
+
+def has_unwanted_messages(history: History) -> bool:
+    was_changed = any(update.changes("retention") for update in history.updates("STREAM"))
+    return history.has("STREAM", retention="interest") and (was_changed or _starts_beyond_the_end(history))
+
+
+def reset_consumer(history: History) -> bool:
+    return bool(history.did("CONSUMER.RESET"))
 
 
 def _purges_subject(operation: Operation) -> bool:
