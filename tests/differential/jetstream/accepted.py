@@ -87,7 +87,8 @@ REPORTING = (
                 r'"408 Request Timeout" != "404 No Messages"',  # the end of a `no_wait` pull
                 r'"404/\d+ \w+ not found" != "(412/10185|400/10025)',  # the order of checks
                 r"\.LIST reply/0/total:",  # with an offset beyond the end
-                r"^consumer\S* \S+/_nats\.req\.level:",  # after an update with an ignored `pause_until`
+                r"(consumer|CONSUMER).*/_nats\.req\.level:",  # after an update with an ignored `pause_until`
+                r'/sources/[#\d]+/error: null != "404/10059',  # for a source that an update added
                 r"^(restart|stepdown) \S+/last_active:",
             ]
         ),
@@ -100,7 +101,7 @@ REPORTING = (
             [
                 r'CONSUMER\.CREATED\.S#\.JS_\w+/0: "<absent>" !=',
                 r'^STREAM\.DELETE ADVISORY\.CONSUMER\.DELETED\S+ "<absent>" !=',
-                r'^consumer\S* ADVISORY\.CONSUMER\.CREATED\S+ "object" !=',
+                r'^(consumer\S*|CONSUMER\.PAUSE) ADVISORY\.CONSUMER\.CREATED\S+ "object" !=',
                 r'^(stream-update \S+UPDATED\.S#/#|(?!stream-update)\S+ \S+UPDATED\.S#/0): "object" !=',
             ]
         ),
@@ -230,8 +231,8 @@ DIVERGING = (
     ),
     Accepted(
         "full_copy",
-        "A `discard: new` stream continues to copy as soon as it has space. nats-server tries again every 2 s.",
-        r"^(STREAM\.PURGE|stream-update) state/STREAM\.INFO\.S#/state/messages:",
+        "nats-server resumes a full `discard: new` copy only every 2 s, and a replicated mirror exceeds the limit.",
+        r"state/STREAM\.INFO\.S#/state/messages:",
         situations.copies_with_discard_new,
     ),
     Accepted(

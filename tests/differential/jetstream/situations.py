@@ -181,7 +181,10 @@ def removed_with_cumulative_acks(history: History) -> bool:
 
 
 def copies_with_discard_new(history: History) -> bool:
-    return history.has("STREAM", discard="new", sources=True) or history.has("STREAM", discard="new", mirror=True)
+    is_mirror = history.has("STREAM", discard="new", mirror=True)
+    if label(history.steps[-1].operation) in ("STREAM.PURGE", "stream-update"):
+        return is_mirror or history.has("STREAM", discard="new", sources=True)
+    return is_mirror and is_clustered(history)
 
 
 def reached_max_deliver(history: History) -> bool:
