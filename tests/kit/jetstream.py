@@ -193,9 +193,13 @@ class JetStreamClient:
 
     async def next_delivery(self) -> Message:
         """Return the next message, which must be a consumer delivery with an ack subject."""
-        message = await self.client.expect_message()
-        assert message.reply.startswith("$JS.ACK."), f"expected a consumer delivery, got {message.header!r}"
+        message = await self._next_pushed()
+        content = message.header + message.payload
+        assert message.reply.startswith("$JS.ACK."), f"expected a consumer delivery, got {content!r}"
         return message
+
+    async def _next_pushed(self) -> Message:
+        return await self.client.expect_message()
 
     async def next_status(self) -> str:
         """Return the status line of the next message, which must be a status message."""
@@ -217,6 +221,12 @@ class ClusterJetStreamClient(JetStreamClient):
         """Send a request and return its response, skipping responses to earlier requests."""
         reply = await self.send(subject, body, headers=headers)
         while (message := await self.client.expect_message(within_s=within_s)).subject != reply:
+            pass
+        return message
+
+    async def _next_pushed(self) -> Message:
+        """Skip API responses. The meta leader sends a late second one for a stream whose host has only just joined."""
+        while (message := await self.client.expect_message()).payload.startswith(b'{"type":"io.nats.jetstream.api.'):
             pass
         return message
 

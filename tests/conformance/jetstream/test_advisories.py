@@ -90,7 +90,7 @@ async def test_pause_advisory_is_sent_once_per_change(js: JetStreamClient, subsc
     await js.api("STREAM.DELETE.PAUSES")
 
 
-async def test_api_audit_advisory(js: JetStreamClient, subscriber: RawClient, server_kind: ServerKind) -> None:
+async def test_api_audit_advisory(js: JetStreamClient, subscriber: RawClient) -> None:
     await subscriber.subscribe("$JS.EVENT.ADVISORY.API")
     await subscriber.ping_pong()
     response = await js.api_unchecked("STREAM.INFO.NONE", subjects_filter=">")
@@ -99,7 +99,7 @@ async def test_api_audit_advisory(js: JetStreamClient, subscriber: RawClient, se
     assert (audit["type"], audit["server"]) == (f"{TYPE}.api_audit", "n1")
     assert (json.loads(audit["request"]), json.loads(audit["response"])) == ({"subjects_filter": ">"}, response)
     assert audit["client"]["acc"] == "$G"
-    assert ("id" in audit["client"]) == (server_kind is ServerKind.NATS_SERVER)  # A documented divergence.
+    assert audit["client"]["id"] == js.client.info["client_id"]
 
 
 async def test_snapshot_and_restore_advisories(

@@ -129,7 +129,7 @@ fn purge_replaced(
             contents.purge(&String::from_utf8_lossy(message.subject), seq, 0, ctx);
         } else {
             let is_stored = contents.store().subject_of(seq).is_some();
-            contents.trim_subject(message.subject, u64::from(is_stored), ctx);
+            contents.roll_up_subject(message.subject, u64::from(is_stored), ctx);
         }
     }
     if find_header(message.headers, "Nats-Schedule-Next") == Some(b"purge") {
