@@ -102,6 +102,7 @@ REPORTING = (
                 r'CONSUMER\.CREATED\.S#\.JS_\w+/0: "<absent>" !=',
                 r'^STREAM\.DELETE ADVISORY\.CONSUMER\.DELETED\S+ "<absent>" !=',
                 r'^(consumer\S*|CONSUMER\.PAUSE) ADVISORY\.CONSUMER\.CREATED\S+ "object" !=',
+                r'^CONSUMER\.PAUSE ADVISORY\.CONSUMER\.PAUSE\S+/#: "object" !=',
                 r'^(stream-update \S+UPDATED\.S#/#|(?!stream-update)\S+ \S+UPDATED\.S#/0): "object" !=',
             ]
         ),
