@@ -73,6 +73,12 @@ REPORTING = (
         r'|error: (null|"<absent>") != "\d+/(10054|10077|10109|10169|10172) )',
     ),
     Accepted(
+        "full_copy_consumer",
+        "While a `discard: new` copy is full, nats-server creates a new consumer every 2 s.",
+        r'CONSUMER\.(CREATED|DELETED)\.S#\.JS_\w+/[0#]: "object" != "<absent>"',
+        situations.copies_with_discard_new,
+    ),
+    Accepted(
         "stored_positions",
         "With replicas or memory storage, and after a purge, nats-server counts filtered-out messages as delivered. "
         "It may also start the ack floor at 0, and `last_per_subject` at a transformed subject.",
@@ -234,7 +240,7 @@ DIVERGING = (
         "full_copy",
         "nats-server resumes a full `discard: new` copy only every 2 s, and a replicated mirror exceeds the limit.",
         r"state/STREAM\.INFO\.S#/state/messages:",
-        situations.copies_with_discard_new,
+        situations.frees_or_overfills_copy,
     ),
     Accepted(
         "replicated_memory_limit",

@@ -181,10 +181,13 @@ def removed_with_cumulative_acks(history: History) -> bool:
 
 
 def copies_with_discard_new(history: History) -> bool:
-    is_mirror = history.has("STREAM", discard="new", mirror=True)
+    return history.has("STREAM", discard="new", mirror=True) or history.has("STREAM", discard="new", sources=True)
+
+
+def frees_or_overfills_copy(history: History) -> bool:
     if label(history.steps[-1].operation) in ("STREAM.PURGE", "stream-update"):
-        return is_mirror or history.has("STREAM", discard="new", sources=True)
-    return is_mirror and is_clustered(history)
+        return copies_with_discard_new(history)
+    return is_clustered(history) and history.has("STREAM", discard="new", mirror=True)
 
 
 def reached_max_deliver(history: History) -> bool:
