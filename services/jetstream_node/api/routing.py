@@ -109,6 +109,13 @@ class RequestRouter:
             return is_host and self._leaders.leader_of(stream.group) in (0, self.local_id)
         return self._leaders.leader_of(META) in (0, self.local_id)
 
+    def is_step_down_of_peer(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
+        """Return whether the request asks another node to step down. Call on arrival: it may make this node the leader."""
+        if ".LEADER.STEPDOWN" not in endpoint.pattern:
+            return False
+        group = self._group(account, endpoint, args)
+        return self._leaders.leader_of(group) not in (0, self.local_id)
+
     def transferee(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Transferee | None:
         """Return the node that just took over the request's group from this one. It may not know that yet."""
         return self._leaders.transferee(self._group(account, endpoint, args))

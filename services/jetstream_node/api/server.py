@@ -115,7 +115,9 @@ class ApiServer:
         endpoint, args = matched
         account, event, options = request.account, request.event, self._settings.options
         limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
-        if self._queue(account, endpoint).offer(request, size_bytes=len(event.data), limit=limit):
+        if self._router.is_step_down_of_peer(account, endpoint, args):
+            self._defer(request, transferee=self._router.transferee(account, endpoint, args))
+        elif self._queue(account, endpoint).offer(request, size_bytes=len(event.data), limit=limit):
             self._in_flight += 1
         elif self._router.may_respond(account, endpoint, args):
             self.overload.on_rejected(account.name)

@@ -228,13 +228,19 @@ class Driver:
         self._poll("$JS.API.STREAM.NAMES", bool)
         self._poll(f"{old.inbox}.probe.0", lambda response: response.get("status") == "503")
 
-    def _wait_for_leader(self, call: str, *, other_than: str = "") -> Json:
+    def _wait_for_leader(self, call: str, *, other_than: Json = None) -> Json:
+        """`other_than` is earlier cluster info. Its leader counts again once it has been re-elected."""
+
+        def term(cluster: Json) -> tuple[str, str]:
+            return cluster.get("leader", ""), cluster.get("leader_since", "")
+
         def is_led(info: Json) -> bool:
             if "config" not in info:
                 return bool(info.get("error", {}).get("code") == 404)
             cluster = info.get("cluster", {})
             current = all(replica["current"] for replica in cluster.get("replicas", []))
-            return self.target.nodes == 1 or (current and cluster.get("leader", "") not in ("", other_than))
+            is_new = cluster.get("leader") and term(cluster) != term(other_than or {})
+            return bool(self.target.nodes == 1 or (current and is_new))
 
         return self._poll(f"$JS.API.{call}", is_led).get("cluster", {})
 
@@ -250,7 +256,7 @@ class Driver:
         for call in self._configs:
             if stream in call.split(".") and (cluster := self._wait_for_leader(call)).get("replicas"):
                 self._poll(f"$JS.API.{call.replace('INFO', 'LEADER.STEPDOWN')}", lambda reply: reply.get("success"))
-                self._wait_for_leader(call, other_than=cluster["leader"])
+                self._wait_for_leader(call, other_than=cluster)
 
     def _read_all(self) -> None:
         for stream in sorted(self._streams):
