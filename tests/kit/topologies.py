@@ -197,6 +197,12 @@ async def replicated(kind: ServerKind) -> AsyncIterator[Servers]:
             return len(replicas) == 2 and all(replica["current"] for replica in replicas)
 
         await eventually(are_current, within_s=CONVERGE_TIMEOUT_S, what="all replicas to be current")
+
+        async def are_meta_peers_online() -> bool:
+            metas = [(await get(server, "/varz")).json()["jetstream"].get("meta", {}) for server in servers.values()]
+            return not any(peer.get("offline") for meta in metas for peer in meta.get("replicas", []))
+
+        await eventually(are_meta_peers_online, within_s=CONVERGE_TIMEOUT_S, what="all meta peers to be online")
         yield servers
 
 
