@@ -25,17 +25,21 @@ async def connect_jetstream(server: Server) -> AsyncIterator[JetStreamClient]:
 
 
 async def deliver_first_message(js: JetStreamClient) -> Message:
-    """Create a stream and a consumer, and return a delivered, unacknowledged message."""
+    """Create a stream with two messages and a consumer, and return the first, delivered but unacknowledged."""
     await js.create_stream("KEPT")
     await js.publish("KEPT.first", b"first")
+    await js.publish("KEPT.a", PAYLOAD)
     await js.create_consumer("KEPT", "C")
     await js.pull("KEPT", "C")
     return await js.next_delivery()
 
 
 async def publish_until_rejected(js: JetStreamClient) -> tuple[int, str]:
-    """Return the last acknowledged sequence and the error for the next publish."""
-    last = 0
+    """Return the last acknowledged sequence and the error for the next publish.
+
+    The server measures free space periodically, so it may reject the very first publish on a disk that was just filled.
+    """
+    last = (await js.state("KEPT"))["last_seq"]
     for _ in range(MORE_THAN_FITS):
         response = await js.publish("KEPT.a", PAYLOAD)
         if "error" in response:
