@@ -60,8 +60,12 @@ async def fill_samples(js):
         await js.wait_for_messages(stream, count)
 
 
-async def contents(js, streams=STREAMS):
-    """Return the last sequence, consumer positions and messages of each stream."""
+async def contents(js, streams=STREAMS, *, recount=False):
+    """Return the last sequence, consumer positions and messages of each stream.
+
+    `recount` counts the pending messages instead of reading `num_pending`, which nats-server 2.11 can leave too high
+    after a delete.
+    """
     by_stream = {}
     for stream in streams:
         messages = {}
@@ -69,10 +73,11 @@ async def contents(js, streams=STREAMS):
             await js.api_unchecked(f"STREAM.MSG.GET.{stream}", seq=max(messages, default=0) + 1, next_by_subj=">")
         ).get("message"):
             messages[message["seq"]] = message | {"data": hash(message.get("data"))}
-        consumers = {
-            info["name"]: (info["delivered"]["consumer_seq"], info["num_ack_pending"], info["num_pending"])
-            for info in (await js.api(f"CONSUMER.LIST.{stream}"))["consumers"]
-        }
+        consumers = {}
+        for info in (await js.api(f"CONSUMER.LIST.{stream}"))["consumers"]:
+            delivered = info["delivered"]
+            pending = sum(seq > delivered["stream_seq"] for seq in messages) if recount else info["num_pending"]
+            consumers[info["name"]] = delivered["consumer_seq"], info["num_ack_pending"], pending
         by_stream[stream] = (await js.state(stream))["last_seq"], consumers, messages
     return by_stream
 

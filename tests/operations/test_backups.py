@@ -29,7 +29,7 @@ async def test_nats_server_backup_is_restored_exactly(originals, fleet, release,
     async with jetstream_client(source) as old, cluster.client() as new:
         await fill_samples(old)
         await copy_by_backup(Tool("nats", home=tmp_path), source, fleet["n1"])
-        assert await contents(new) == await contents(old)
+        assert await contents(new) == await contents(old, recount=True)
         await check_samples_usable(new)
 
 

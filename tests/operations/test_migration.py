@@ -64,10 +64,10 @@ async def test_all_stream_types_migrate_with_consumers(originals, fleet, release
         await old.api("STREAM.MSG.DELETE.CACHE", seq=2)
         await old.publish("cache")
         await old.publish("$KV.settings.3")
-        expected = await contents(old, (*STREAMS, "CACHE"))
+        expected = await contents(old, (*STREAMS, "CACHE"), recount=True)
 
         assert "Migrated and verified 10" in (await migrate.run("--replicas=3", "--ack-wait=0")).text
-        assert await contents(new, expected) == await contents(old, expected) == expected
+        assert await contents(new, expected) == await contents(old, expected, recount=True) == expected
         assert b"503" in (await old.request("orders.1")).header
         await check_samples_usable(new)
 
