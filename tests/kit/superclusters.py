@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from tests.kit.clusters import cluster_config, connected_client
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
+from tests.kit.monitoring import get
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -26,6 +27,8 @@ no_auth_user: x
 
 USERS = ("x", "y", "own")
 POOL = "pool_size: 3, accounts: [OWN]"
+ROUTES_PER_PEER = 5
+"""The pool, and dedicated routes for OWN and the system account."""
 MESH_TIMEOUT_S = 20.0
 _probe_ids = itertools.count()
 
@@ -64,10 +67,25 @@ async def supercluster(kinds: tuple[ServerKind, ServerKind], *, more: str = "") 
                 routes = routes or (server.port("cluster"),)
                 client = await stack.enter_async_context(open_client(server))
                 nodes.append(ClusterNode(cluster=name, server=server, client=client))
+            await _wait_for_routes(nodes)
             clusters.append(nodes)
             remotes = {name: await gateway_port(nodes[-1].server)}
         await wait_for_full_mesh([node.client for nodes in clusters for node in nodes])
         yield clusters[0], clusters[1]
+
+
+async def _wait_for_routes(nodes: Sequence[ClusterNode]) -> None:
+    """Wait until every route is connected.
+
+    nats-server can count a subscription twice if it is made while a route connects. It then never withdraws that
+    interest from its gateways.
+    """
+
+    async def are_connected() -> bool:
+        pages = [(await get(node.server, "/routez")).json() for node in nodes]
+        return all(page["num_routes"] == ROUTES_PER_PEER for page in pages)
+
+    await eventually(are_connected, within_s=MESH_TIMEOUT_S, what="all routes")
 
 
 @asynccontextmanager
