@@ -9,7 +9,7 @@ from tests.topology.sites import WAIT_S
 async def delayed_nak(session):
     await session.stream()
     await session.fill([b"later", b"now"])
-    consumer = await session.js.pull_subscribe(session.subject, "C", stream=session.name)
+    consumer = await session.pull_consumer()
     [later] = await consumer.fetch(1, WAIT_S)
     await session.nc.request(later.reply, b"-NAK 1h", WAIT_S)
     [now] = await consumer.fetch(1, WAIT_S)

@@ -13,7 +13,7 @@ async def dead_letters(session):
     await session.fill(payloads)
     config = {"durable_name": "C", "ack_policy": "explicit", "max_deliver": 1, "metadata": {TARGET_KEY: target}}
     await session.api(f"CONSUMER.CREATE.{session.name}.C", stream_name=session.name, config=config)
-    consumer = await session.js.pull_subscribe_bind("C", stream=session.name)
+    consumer = await session.pull_consumer()
     for response in (b"+TERM", b"-NAK"):
         [message] = await consumer.fetch(1, WAIT_S)
         await session.nc.request(message.reply, response, WAIT_S)

@@ -32,7 +32,7 @@ async def publish_with_ack(session):
 async def pull(session):
     await session.stream()
     await session.fill(PAYLOADS)
-    consumer = await session.js.pull_subscribe(session.subject, "C", stream=session.name)
+    consumer = await session.pull_consumer()
     messages = []
     while len(messages) < len(PAYLOADS):
         messages += await consumer.fetch(10, WAIT_S)

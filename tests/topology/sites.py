@@ -82,6 +82,20 @@ class Session:
         for subject in subjects:
             await eventually_in_asyncio(lambda subject=subject: has_interest(subject), within_s=WAIT_S)
 
+    async def pull_consumer(self):
+        """Subscribe to consumer C, creating it if needed, and wait until its interest has propagated to the site.
+
+        Across a gateway, the interest and the create response use different connections. The probe is a malformed pull.
+        """
+
+        async def has_interest():
+            with suppress(nats.errors.NoRespondersError, asyncio.TimeoutError):
+                return await self.nc.request(f"{self.site.api}.CONSUMER.MSG.NEXT.{self.name}.C", b"{", 1)
+
+        consumer = await self.js.pull_subscribe(self.subject, "C", stream=self.name)
+        await eventually_in_asyncio(has_interest, within_s=WAIT_S)
+        return consumer
+
     async def fill(self, payloads):
         """Publish to the session's stream and return the acknowledged sequences."""
         return [(await self.js.publish(self.subject, payload)).seq for payload in payloads]

@@ -59,6 +59,7 @@ async def test_stream_access_across_gateway(kind: ServerKind, tmp_path: Path) ->
             assert (await js.publish(f"S.{number}", b"%d" % number))["seq"] == number
 
         await js.create_consumer("S", "PULL")
+        await js.wait_for_consumer_interest("S", "PULL")
         await js.pull("S", "PULL", {"batch": 3, "expires": 10**10})
         for number in range(1, 4):
             message = await js.next_delivery()
