@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import binascii
+import re
 from enum import IntEnum
 from typing import Final, Protocol
 
@@ -22,10 +23,10 @@ PUBLIC_CHARS: Final = 56
 SEED_CHARS: Final = 58
 
 _SEED_PREFIX: Final = 0x90
-_ALPHABET: Final = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZ234567")
-_WORD: Final = frozenset("ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789")
-_URL: Final = _WORD | {"-", "_"}
-_STANDARD: Final = _WORD | {"+", "/"}
+_BASE32: Final = re.compile(r"[A-Z2-7]*")
+_TO_DIGITS: Final = bytes.maketrans(b"ABCDEFGHIJKLMNOPQRSTUVWXYZ234567", b"0123456789abcdefghijklmnopqrstuv")
+_URL: Final = re.compile(r"[A-Za-z0-9_-]*")
+_STANDARD: Final = re.compile(r"[A-Za-z0-9+/]*")
 
 
 class KeyKind(IntEnum):
@@ -150,14 +151,14 @@ def decode_signature(text: str) -> bytes | None:
     if raw is not None:
         return raw
     unpadded = text.rstrip("=")
-    if len(text) % 4 or len(text) - len(unpadded) > 2 or not _STANDARD.issuperset(unpadded):
+    if len(text) % 4 or len(text) - len(unpadded) > 2 or not _STANDARD.fullmatch(unpadded):
         return None
     return base64.b64decode(text)
 
 
 def decode_raw_url(text: str) -> bytes | None:
     """Decode unpadded base64url, or return None if it is invalid."""
-    if len(text) % 4 == 1 or not _URL.issuperset(text):
+    if len(text) % 4 == 1 or not _URL.fullmatch(text):
         return None
     return base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
 
@@ -183,9 +184,11 @@ def _encode(body: bytes) -> str:
 
 
 def _decode(text: str, *, chars: int, label: str) -> bytes:
-    if len(text) != chars or not _ALPHABET.issuperset(text):
+    if len(text) != chars or not _BASE32.fullmatch(text):
         raise NkeyError(f"{label} must be {chars} characters from A to Z and 2 to 7")
-    raw = base64.b32decode(text + "=" * (-chars % 8))
+    # Every login decodes several keys, and `int` is many times faster than `base64.b32decode`.
+    size, spare_bits = divmod(chars * 5, 8)
+    raw = (int(text.encode().translate(_TO_DIGITS), 32) >> spare_bits).to_bytes(size, "big")
     body, checksum = raw[:-2], raw[-2:]
     if binascii.crc_hqx(body, 0) != int.from_bytes(checksum, "little"):
         raise NkeyError(f"invalid {label}: checksum mismatch")

@@ -16,6 +16,7 @@ from services.shared.config.options.accounts import (
     AccountLimits,
     AccountOptions,
     AccountTrace,
+    ExternalAuthorization,
     JetStreamTier,
     SigningKey,
 )
@@ -31,7 +32,7 @@ from services.shared.config.options.imports_exports import (
 from services.shared.config.options.mappings import MappingDestination, SubjectMapping
 from services.shared.config.units import INT32_MAX
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, get_claim, get_objects
+from services.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import UNLIMITED
 from services.shared.identity.user_limits import parse_permission_claims
@@ -84,7 +85,17 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
             disallow_bearer=get_claim(limits, "disallow_bearer", bool),
             permissions=parse_permission_claims(get_claim(nats, "default_permissions", dict)),
             tokens=tuple((imported, token) for imported, token in zip(imports, tokens, strict=True) if token),
+            authorization=_authorization(get_claim(nats, "authorization", dict)),
         ),
+    )
+
+
+def _authorization(block: Mapping[str, Any]) -> ExternalAuthorization | None:
+    users = get_strings(block, "auth_users")
+    if not users:
+        return None
+    return ExternalAuthorization(
+        auth_users=users, allowed_accounts=get_strings(block, "allowed_accounts"), xkey=get_claim(block, "xkey", str)
     )
 
 
@@ -100,8 +111,6 @@ def _trace(block: Mapping[str, Any]) -> AccountTrace | None:
 
 
 def _reject_unsupported(nats: Mapping[str, Any]) -> None:
-    if get_claim(nats, "authorization", dict).get("auth_users"):
-        raise ClaimsError("auth callout (authorization.auth_users) is not supported")
     if (traffic := get_claim(nats, "cluster_traffic", str)) not in ("", "system", "owner"):
         raise ClaimsError(f"unknown cluster traffic option: {quote(traffic)}")
 

@@ -56,6 +56,14 @@ class SigningKey(Struct, frozen=True, kw_only=True):
     template: str = ""
 
 
+class ExternalAuthorization(Struct, frozen=True, kw_only=True):
+    """An account's auth callout. `auth_users` bypass it, and `allowed_accounts` may be `("*",)`."""
+
+    auth_users: tuple[str, ...]
+    allowed_accounts: tuple[str, ...] = ()
+    xkey: str = ""
+
+
 class AccountClaims(Struct, frozen=True, kw_only=True):
     """Account settings that only a JWT can express. Times are Unix seconds, 0 if unset.
 
@@ -75,6 +83,7 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     permissions: Permissions | None = None
     tokens: tuple[tuple[Import, str], ...] = ()
     complete: bool = True
+    authorization: ExternalAuthorization | None = None
 
 
 class AccountTrace(Struct, frozen=True, kw_only=True):

@@ -8,6 +8,7 @@ import jwt as pyjwt
 import pytest
 
 from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_issuing import issue_jwt
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
 from services.shared.identity.permissions import Permissions, ResponsePermission, SubjectPermission
 from services.shared.identity.user_limits import TimeRange, UserLimits, has_user_limits, parse_user_limits
@@ -132,3 +133,12 @@ def test_invalid_user_limits_are_rejected(nats: dict[str, Any]) -> None:
 def test_explicit_unlimited_counts_as_limit() -> None:
     assert has_user_limits({"subs": -1})
     assert not has_user_limits({"pub": {}, "sub": {}, "issuer_account": "A", "version": 2})
+
+
+def test_issued_jwt_verifies() -> None:
+    nats = {"type": "authorization_response", "version": 2, "error": "no"}
+    token = issue_jwt({"sub": USER.public, "aud": "N", "nats": nats}, seed=ACCOUNT.seed)
+    claims = verify_jwt(token, "authorization_response")
+    assert (claims.issuer, claims.subject, claims.audience, claims.nats) == (ACCOUNT.public, USER.public, "N", nats)
+    signed, _, signature = token.rpartition(".")
+    assert signature == ACCOUNT.sign(signed)
