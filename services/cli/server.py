@@ -165,7 +165,8 @@ def make_config_reloader(flags: FlagOverrides, invocation: Invocation) -> Reload
         outcome = diff_options(old=previous, new=options)
         if isinstance(outcome, ReloadRejected):
             raise ReloadError(outcome.reason)
-        return ReloadResult(options=outcome.options, lines=outcome.lines)
+        warnings = [text for text in options.ignored_options if text not in previous.ignored_options]
+        return ReloadResult(options=outcome.options, lines=(*warnings, *outcome.lines))
 
     return reload_config
 

@@ -143,11 +143,12 @@ class Router:
 
     def _start_jwt_expiry(self) -> None:
         from services.router.auth.expiry_queue import ExpiryQueue
-        from services.router.auth.expiry_timer import close_expired_connections
+        from services.router.auth.expiry_timer import close_expired_connections, follow_activation_periods
 
         core = self._core
         core.connect_handler.expiries = expiries = ExpiryQueue()
         self._nursery.start_soon(close_expired_connections, expiries, core.engine, core.log, name="JWT expiry")
+        self._nursery.start_soon(follow_activation_periods, core.imports, name="activation tokens")
 
     def _start_role_links(self, system_account: int) -> None:
         roles = NodeRoles(self._plan, self._channel, self._core.engine, account=system_account, log=self._core.log)

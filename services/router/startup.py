@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import base64
 import os
+import time
 from typing import Final
 
-from services.router.accounts.imports import install_imports
+from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, AuthDirectory, ListenerKind
 from services.router.config.compiler import (
@@ -86,7 +87,8 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         register_accounts(
             engine, build_pool_config(enabled_cluster(plan.options), accounts, system), accounts, system, numbers
         )
-    install_imports(engine, numbers, server_name=config.server_name, before={}, after=config.imports)
+    imports = ImportInstaller(engine, numbers, server_name=config.server_name, log=log, wall_s=lambda: int(time.time()))
+    imports.install(before={}, after=config.imports)
     install_tracing(engine, numbers, config, before={})
     counts = ConnectionCounts()
     connect_handler = ConnectHandler(
@@ -102,6 +104,7 @@ def build_core(plan: RolePlan, log: Logger, *, entropy: bytes) -> RouterCore:
         numbers=numbers,
         counts=counts,
         engine=engine,
+        imports=imports,
         connect_handler=connect_handler,
     )
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from services.router.accounts.imports import install_imports
+from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.directory import ListenerKind
 from services.router.config.compiler import compile_router_config
@@ -52,7 +52,8 @@ class ManualRouter:
         numbers, counts = AccountNumbers(), ConnectionCounts()
         for name in compiled.directory.accounts:
             self.engine.install_account(numbers.number(name), compiled.mappings.get(name))
-        install_imports(self.engine, numbers, server_name=compiled.server_name, before={}, after=compiled.imports)
+        imports = ImportInstaller(self.engine, numbers, server_name=compiled.server_name, log=log, wall_s=lambda: 0)
+        imports.install(before={}, after=compiled.imports)
         permissions: PermissionCache[CompiledPermissions] = PermissionCache(compile_permissions)
         self.connect_handler = ConnectHandler(
             engine=self.engine, config=compiled, numbers=numbers, permission_cache=permissions, counts=counts, log=log

@@ -1,8 +1,4 @@
-"""Compile stream and service imports for the engine.
-
-A service import takes its response settings from the matching export. Only changed accounts are recompiled, and they
-are installed atomically so that two configurations are never mixed.
-"""
+"""Resolve stream and service imports. A service import takes its response settings from the matching export."""
 
 from __future__ import annotations
 
@@ -11,14 +7,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
-from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.node import Options
-from services.shared.engine.forwarding import EngineControl
-from services.shared.engine.rules import compile_imports
 
 if TYPE_CHECKING:
     from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.options.imports_exports import ServiceLatency
+    from services.shared.config.options.imports_exports import InactiveImport, ServiceLatency, ValidityPeriod
 
 _SINGLE: Final = "Singleton"
 
@@ -30,6 +23,7 @@ class ResolvedStreamImport(Struct, frozen=True):
     subject: str
     to: str
     allow_trace: bool = False
+    period: ValidityPeriod | None = None
 
 
 class ResolvedServiceImport(Struct, frozen=True):
@@ -43,6 +37,7 @@ class ResolvedServiceImport(Struct, frozen=True):
     share: bool
     latency: ServiceLatency | None = None
     allow_trace: bool = False
+    period: ValidityPeriod | None = None
 
 
 class AccountImports(Struct, frozen=True, kw_only=True):
@@ -50,6 +45,7 @@ class AccountImports(Struct, frozen=True, kw_only=True):
 
     streams: tuple[ResolvedStreamImport, ...] = ()
     services: tuple[ResolvedServiceImport, ...] = ()
+    inactive: tuple[InactiveImport, ...] = ()
     cluster: str = ""
     """Named in `Nats-Request-Info`, if set. nats-server places a new stream in the cluster of the request."""
 
@@ -64,11 +60,19 @@ NO_IMPORTS: Final = AccountImports()
 
 def imports_by_account(options: Options) -> dict[str, AccountImports]:
     """Resolve the imports of every account that has any. The options must already be validated."""
-    importers = [account for account in options.accounts if account.stream_imports or account.service_imports]
+    importers = [
+        account
+        for account in options.accounts
+        if account.stream_imports or account.service_imports or _inactive(account)
+    ]
     if not importers:
         return {}
     accounts = {account.name: account for account in options.accounts}
     return {account.name: _resolve_imports(account, accounts) for account in importers}
+
+
+def _inactive(account: AccountOptions) -> tuple[InactiveImport, ...]:
+    return () if account.claims is None else account.claims.inactive_imports
 
 
 def _resolve_imports(account: AccountOptions, accounts: Mapping[str, AccountOptions]) -> AccountImports:
@@ -76,7 +80,9 @@ def _resolve_imports(account: AccountOptions, accounts: Mapping[str, AccountOpti
     from services.shared.subjects.transform import number_wildcards
 
     streams = tuple(
-        ResolvedStreamImport(stream.account, stream.subject, number_wildcards(stream.to), stream.allow_trace)
+        ResolvedStreamImport(
+            stream.account, stream.subject, number_wildcards(stream.to), stream.allow_trace, stream.period
+        )
         for stream in account.stream_imports
     )
     services = []
@@ -96,60 +102,7 @@ def _resolve_imports(account: AccountOptions, accounts: Mapping[str, AccountOpti
                 service.share,
                 export.latency,
                 export.allow_trace,
+                service.period,
             )
         )
-    return AccountImports(streams=streams, services=tuple(services))
-
-
-def _latency_config(latency: ServiceLatency | None) -> tuple[bytes, int | None] | None:
-    return None if latency is None else (latency.results.encode(), latency.sampling or None)
-
-
-def install_imports(
-    engine: EngineControl,
-    numbers: AccountNumbers,
-    *,
-    server_name: str,
-    before: Mapping[str, AccountImports],
-    after: Mapping[str, AccountImports],
-) -> None:
-    """Install the imports that changed. Every referenced account must already be installed."""
-    if not before and not after:
-        return
-    from services.shared.wire.json_text import encode_json  # Lazy import.
-
-    def requester(name: str) -> bytes:
-        """The JSON text that follows `"acc":` in the header."""
-        cluster = after.get(name, NO_IMPORTS).cluster
-        return encode_json(name) + (b',"cluster":' + encode_json(cluster) if cluster else b"")
-
-    changes = [
-        (
-            numbers.number(name),
-            compile_imports(
-                name=requester(name),
-                server=encode_json(server_name),
-                streams=[
-                    (numbers.number(stream.exporter), stream.subject.encode(), stream.to.encode(), stream.allow_trace)
-                    for stream in after.get(name, NO_IMPORTS).streams
-                ],
-                services=[
-                    (
-                        numbers.number(service.exporter),
-                        service.subject.encode(),
-                        service.to.encode(),
-                        service.streamed,
-                        service.threshold_ns,
-                        service.share,
-                        _latency_config(service.latency),
-                        service.allow_trace,
-                    )
-                    for service in after.get(name, NO_IMPORTS).services
-                ],
-            ),
-        )
-        for name in dict.fromkeys((*before, *after))
-        if before.get(name, NO_IMPORTS) != after.get(name, NO_IMPORTS)
-    ]
-    if changes:
-        engine.install_imports(changes)
+    return AccountImports(streams=streams, services=tuple(services), inactive=_inactive(account))

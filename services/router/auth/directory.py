@@ -139,7 +139,7 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
     filled if certificates are mapped. `max_subscriptions` and `max_payload_bytes` are server-wide limits.
     `trusted_proxies` holds public nkeys.
 
-    In `operator_mode` every user presents a JWT; `strict` requires it to be signed by a signing key. With
+    In `operator_mode` every user presents a JWT. With
     `has_resolver`, unknown accounts can be looked up. A non-empty `pinned` restricts connections to those accounts.
     """
 
@@ -158,7 +158,6 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
     operator_mode: bool = False
     has_resolver: bool = False
     pinned: frozenset[str] = frozenset()
-    strict: bool = False
 
     @property
     def auth_required(self) -> bool:
@@ -207,7 +206,6 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
         operator_mode=options.operators.enabled,
         has_resolver=options.operators.has_dynamic_resolver,
         pinned=frozenset((*options.operators.pinned, system or "") if options.operators.pinned else ()),
-        strict=options.operators.strict,
     )
 
 

@@ -1,12 +1,14 @@
-"""Close connections when their JWT expires."""
+"""Close connections when their JWT expires, and switch imports when their activation token starts or expires."""
 
 from __future__ import annotations
 
+import math
 import time
 from typing import Final
 
 import trio
 
+from services.router.accounts.import_installer import ImportInstaller
 from services.router.auth.expiry_queue import ExpiryQueue
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.telemetry.log import Logger
@@ -30,3 +32,14 @@ async def close_expired_connections(expiries: ExpiryQueue, engine: ForwardingEng
         for cid, text in expiries.pop_expired(time.time_ns()):
             log.debug(f"cid:{cid} - {text}")
             engine.close(cid, errors.CLOSES[text], text)
+
+
+async def follow_activation_periods(imports: ImportInstaller) -> None:
+    """Refresh the imports at each start and expiry of an activation token, until cancelled."""
+    while True:
+        imports.refresh()
+        scheduled = trio.Event()
+        imports.on_schedule = scheduled.set
+        next_s = imports.next_change_s()
+        with trio.move_on_after(math.inf if next_s is None else min(max(next_s - time.time(), 0.0), POLL_INTERVAL_S)):
+            await scheduled.wait()

@@ -15,6 +15,7 @@ from msgspec import Struct
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, User, UserKind
 from services.router.auth.user_template import expand_template
 from services.shared.config.options.accounts import AccountClaims
+from services.shared.identity import revocations
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
@@ -23,7 +24,6 @@ from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 
 SECOND_NS: Final = 1_000_000_000
-ALL_USERS: Final = "*"
 
 
 class InvalidJwtError(ValueError):
@@ -93,9 +93,11 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
         account = _issuer_account(claims, directory)
         account_claims = account.claims
         assert account_claims is not None, "accounts of trusted operators have claims"
-        limits = _resolve_limits(claims, account_claims, account=account, strict=directory.strict)
+        limits = _resolve_limits(claims, account_claims, account=account)
         if account_claims.expires_s and now_s > account_claims.expires_s:
             raise AccountExpiredError(account.name)
+        if account_claims.not_before_s > now_s:
+            raise InvalidJwtError("Account JWT is not yet valid")
         if limits.bearer and account_claims.disallow_bearer:
             raise InvalidJwtError("Account does not allow bearer tokens")
         if is_revoked(claims, account_claims):
@@ -128,13 +130,13 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
 
 def is_revoked(claims: Claims, account: AccountClaims) -> bool:
     """Return whether a revocation for this user, or for all users, covers the JWT's issue time."""
-    return any(
-        key in (claims.subject, ALL_USERS) and claims.issued_s <= until_s for key, until_s in account.revocations
-    )
+    return revocations.is_revoked(account.revocations, claims.subject, issued_s=claims.issued_s)
 
 
 def _issuer_account(claims: Claims, directory: AuthDirectory) -> Account:
     name = get_claim(claims.nats, "issuer_account", str) or claims.issuer
+    if name != claims.issuer and not is_public(name, KeyKind.ACCOUNT):
+        raise ClaimsError("account_id is not an account public key")
     if directory.pinned and name not in directory.pinned:
         raise InvalidJwtError(f"Account {name} not listed as operator pinned account")
     account = directory.accounts.get(name)
@@ -143,9 +145,9 @@ def _issuer_account(claims: Claims, directory: AuthDirectory) -> Account:
     return account
 
 
-def _resolve_limits(claims: Claims, account_claims: AccountClaims, *, account: Account, strict: bool) -> UserLimits:
+def _resolve_limits(claims: Claims, account_claims: AccountClaims, *, account: Account) -> UserLimits:
     """Return the user's permissions and limits, from the JWT or from the template of a scoped signing key."""
-    if claims.issuer == account.name and not strict:
+    if claims.issuer == account.name and not account_claims.strict:
         return parse_user_limits(claims.nats, version=claims.version)
     signer = next((key for key in account_claims.signing_keys if key.key == claims.issuer), None)
     if signer is None:

@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 from typing import Final
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfo
 
-from services.shared.identity.errors import ClaimsError
 from services.shared.identity.user_limits import UserLimits
 
 SECOND_NS: Final = 1_000_000_000
@@ -14,10 +13,7 @@ SECOND_NS: Final = 1_000_000_000
 
 def window_end_ns(limits: UserLimits, *, now_ns: int) -> int | None:
     """Return the latest end of the open windows, or None if none is open. The time zone defaults to the server's."""
-    try:
-        zone = ZoneInfo(limits.times_location) if limits.times_location else None
-    except (ZoneInfoNotFoundError, ValueError, OSError):  # OSError: the name is a directory
-        raise ClaimsError(f"unknown time zone {limits.times_location}") from None
+    zone = ZoneInfo(limits.times_location) if limits.times_location else None
     now = datetime.fromtimestamp(now_ns / SECOND_NS, tz=zone)
     midnight = now.replace(hour=0, minute=0, second=0, microsecond=0)
     ends_ns = []

@@ -5,6 +5,7 @@ Subjects may contain functions such as `{{name()}}`. A tag with several values y
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from itertools import product
@@ -13,18 +14,19 @@ from typing import Any, Final
 from services.router.auth.directory import Account
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, get_claim, get_strings
-from services.shared.subjects.tokens import is_valid_subject
+from services.shared.identity.permissions import UNLIMITED
+from services.shared.subjects.tokens import FORBIDDEN, is_valid_subject
 from services.shared.wire.quote import quote
 
 RESULTS_MAX: Final = 4096
 """Maximum number of subjects that one allow or deny list may expand to."""
-_CALL: Final = re.compile(r"\{\{\s*([A-Za-z-]+)\(([^)]*)\)\s*\}\}")
-_BRACES: Final = re.compile(r"\{\{.*?\}\}")
+_CALL: Final = re.compile(r"\{\{\s*([A-Za-z-]+)\(([^}]*)\)\s*\}\}")
+_BRACES: Final = re.compile(r"\{\{[^}]+\}\}")
 
 
 def expand_template(template: dict[str, Any], claims: Claims, *, account: Account) -> dict[str, Any]:
-    """Substitute the user's values into the template. Raise ClaimsError on failure."""
-    expanded = dict(template)
+    """Substitute the user's values into the template. Missing limits are unlimited. Raise ClaimsError on failure."""
+    expanded: dict[str, Any] = {"subs": UNLIMITED, "payload": UNLIMITED} | template
     for side in ("pub", "sub"):
         block = get_claim(template, side, dict)
         allow, deny = get_strings(block, "allow"), get_strings(block, "deny")
@@ -46,11 +48,12 @@ def _expand_subjects(patterns: Sequence[str], claims: Claims, *, account: Accoun
         values = [_evaluate(call[1].lower(), call[2].strip(), claims, account=account) for call in calls]
         if required and not all(values):
             raise ClaimsError(f"User JWT generated invalid permissions: {quote(pattern)} names a tag that is missing")
+        if len(subjects) + math.prod(map(len, values)) > RESULTS_MAX and calls:
+            raise ClaimsError(f"template expansion exceeds limit: {RESULTS_MAX}")
         for chosen in product(*values):
-            if len(subjects) >= RESULTS_MAX:
-                raise ClaimsError(f"template expansion exceeds limit: {RESULTS_MAX}")
             subject = _substitute(pattern, calls, chosen)
-            if is_valid_subject(subject.partition(" ")[0]):
+            # A space in a value would turn the rest of the subject into a queue group name.
+            if FORBIDDEN.isdisjoint("".join(chosen)) and all(map(is_valid_subject, subject.split(" "))):
                 subjects.append(subject)
             elif required:
                 raise ClaimsError(f"User JWT generated invalid permissions: {quote(subject)} is not a valid subject")
@@ -69,13 +72,13 @@ def _evaluate(name: str, argument: str, claims: Claims, *, account: Account) -> 
     if name in ("tag", "account-tag"):
         tags = claims.tags if name == "tag" else (account.claims.tags if account.claims else ())
         start = f"{argument.lower()}:"
-        return [tag[len(start) :] for tag in tags if tag.lower().startswith(start)]
+        return [tag[len(start) :] for tag in tags if tag.startswith(start)]
     simple = {
         "name": claims.name,
         "subject": claims.subject,
         "account-name": account.claims.name if account.claims else "",
         "account-subject": account.name,
     }
-    if name not in simple:
+    if name not in simple or argument:
         raise ClaimsError(f"User JWT generated invalid permissions: template function {quote(name)} is not known")
     return [simple[name]]

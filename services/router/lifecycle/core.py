@@ -6,6 +6,7 @@ from collections.abc import Callable
 
 from msgspec import Struct
 
+from services.router.accounts.import_installer import ImportInstaller
 from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.connections.connect_handler import ConnectHandler, RouterConfig
 from services.router.connections.counts import ConnectionCounts
@@ -30,4 +31,5 @@ class RouterCore(Struct, frozen=True, kw_only=True):
     numbers: AccountNumbers
     counts: ConnectionCounts
     engine: ForwardingEngine
+    imports: ImportInstaller
     connect_handler: ConnectHandler

@@ -90,6 +90,7 @@ class LiveConfig:
         core = self._core
         reloader = Reloader(
             engine=core.engine,
+            imports=core.imports,
             connect_handler=core.connect_handler,
             numbers=core.numbers,
             sample=random.sample,

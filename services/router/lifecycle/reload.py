@@ -7,7 +7,8 @@ from typing import assert_never
 
 from msgspec.structs import replace
 
-from services.router.accounts.imports import NO_IMPORTS, install_imports
+from services.router.accounts.import_installer import ImportInstaller
+from services.router.accounts.imports import NO_IMPORTS
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.authenticate import effective_limits
 from services.router.auth.directory import AuthDirectory, ListenerKind, User, UserKind
@@ -34,12 +35,22 @@ from services.shared.wire.close_reasons import CloseReason
 class Reloader:
     """Performs one reload. `sample`, like `random.sample`, selects the connections to close when over the limit."""
 
-    __slots__ = ("_before", "_connect_handler", "_engine", "_log", "_numbers", "_permission_cache", "_sample")
+    __slots__ = (
+        "_before",
+        "_connect_handler",
+        "_engine",
+        "_imports",
+        "_log",
+        "_numbers",
+        "_permission_cache",
+        "_sample",
+    )
 
     def __init__(
         self,
         *,
         engine: ForwardingEngine,
+        imports: ImportInstaller,
         connect_handler: ConnectHandler,
         numbers: AccountNumbers,
         sample: Callable[[Sequence[ConnectionView], int], Sequence[ConnectionView]],
@@ -47,6 +58,7 @@ class Reloader:
     ) -> None:
         self._sample = sample
         self._engine = engine
+        self._imports = imports
         self._connect_handler = connect_handler
         self._numbers = numbers
         self._log = log
@@ -62,9 +74,7 @@ class Reloader:
         views = [view for view in self._engine.views.connections(self._affected_clients(config)) if view.metadata]
         remaining = [view for view in views if self._recheck(view, before=before.directory, after=config.directory)]
         # Install imports last, so that the client info they share is already up to date.
-        install_imports(
-            self._engine, self._numbers, server_name=config.server_name, before=before.imports, after=config.imports
-        )
+        self._imports.install(before=before.imports, after=config.imports)
         install_tracing(self._engine, self._numbers, config, before=before.traces)
         self._close_surplus(remaining, config.max_connections)
 

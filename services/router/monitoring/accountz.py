@@ -9,7 +9,7 @@ from msgspec import Struct
 
 from services.router.monitoring.subsz import sublist_stats
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
-from services.shared.config.options.imports_exports import Export, ServiceLatency
+from services.shared.config.options.imports_exports import Export, Import, ServiceImport, ServiceLatency
 from services.shared.config.options.mappings import SubjectMapping
 from services.shared.engine.views import AccountView
 from services.shared.subjects.transform import local_filter
@@ -21,6 +21,8 @@ OPTION_TYPES: Final = {"account": "string"}
 
 PENDING_RESPONSES_MAX: Final = 1024
 """Maximum number of entries in `responses`."""
+_LAST_SECOND: Final = 253_402_300_799
+"""The end of the year 9999, the latest time that RFC 3339 can express."""
 SERVICE_TYPE: Final = 2
 """The numeric import type that nats-server reports for a response mapping."""
 
@@ -73,7 +75,7 @@ def account_detail(
     claims = options.claims
     result |= {
         "expired": claims is not None and 0 < claims.expires_s < now_ns // SECOND_NS,
-        "complete": claims is None or claims.complete,
+        "complete": claims is None or not claims.inactive_imports,
         "jetstream_enabled": jetstream_enabled,
         "leafnode_connections": leafnodes,
         "client_connections": view.connections,
@@ -89,12 +91,14 @@ def account_detail(
         ]
     if exports:
         result["exports"] = exports
-    imports = _imports(options, tracked)
+    imports = _imports(options, tracked, now_s=now_ns // SECOND_NS)
     if system_account:
         imports += _system_imports(name, system_account)
     if imports:
         result["imports"] = imports
     result |= {"name_tag": name} if claims is None else jwt_fields(claims)
+    if claims is not None and claims.revocations:
+        result["revoked_user"] = _revoked(claims.revocations)
     result["sublist_stats"] = sublist_stats(view.lookups)
     if requests:
         result["responses"] = {request.subject: _response(request) for request in sorted(requests, key=_by_subject)}
@@ -165,26 +169,40 @@ def _latency(latency: ServiceLatency | None) -> dict[str, Any]:
 
 
 def _private(export: Export) -> dict[str, Any]:
-    return {"token_req": True} if export.token_required else {}
+    result: dict[str, Any] = {"token_req": True} if export.token_required else {}
+    return result | ({"revoked_activations": _revoked(export.revocations)} if export.revocations else {})
+
+
+def _revoked(revocations: Sequence[tuple[str, int]]) -> dict[str, str]:
+    return {key: rfc3339(min(max(until_s, 0), _LAST_SECOND) * SECOND_NS) for key, until_s in revocations}
 
 
 def _approved(accounts: Sequence[str]) -> dict[str, Any]:
     return {"approved_accounts": list(accounts)} if accounts else {}
 
 
-def _imports(options: AccountOptions, tracked: Mapping[tuple[str, str], ServiceLatency]) -> list[dict[str, Any]]:
-    stream_imports = [
-        _import("stream", stream.subject, account=stream.account, local=local_filter(stream.to))
-        for stream in options.stream_imports
-    ]
-    services = [
-        _import(
-            "service", service.subject, account=service.account, local=local_filter(service.to), share=service.share
-        )
-        | _latency(tracked.get((service.account, service.to)))
-        for service in options.service_imports
-    ]
-    return stream_imports + services
+def _imports(
+    options: AccountOptions, tracked: Mapping[tuple[str, str], ServiceLatency], *, now_s: int
+) -> list[dict[str, Any]]:
+    imports: tuple[Import, ...] = (*options.stream_imports, *options.service_imports)
+    inactive = () if options.claims is None else options.claims.inactive_imports
+    return [
+        _configured_import(item, tracked, problem="" if item.period is None else item.period.find_problem(now_s))
+        for item in imports
+    ] + [_configured_import(item.imported, {}, problem=item.reason) for item in inactive]
+
+
+def _configured_import(
+    item: Import, tracked: Mapping[tuple[str, str], ServiceLatency], *, problem: str
+) -> dict[str, Any]:
+    """Render an import. `invalid_reason` is an addition to nats-server's fields."""
+    local = local_filter(item.to)
+    if isinstance(item, ServiceImport):
+        result = _import("service", item.subject, account=item.account, local=local, share=item.share)
+        result |= _latency(tracked.get((item.account, item.to)))
+    else:
+        result = _import("stream", item.subject, account=item.account, local=local)
+    return result | ({"invalid": True, "invalid_reason": problem} if problem else {})
 
 
 def _import(kind: str, subject: str, *, account: str, local: str, share: bool = False) -> dict[str, Any]:

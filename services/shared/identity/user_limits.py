@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from services.shared.identity.claim_rules import permission_errors
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import get_claim, get_objects, get_strings
 from services.shared.identity.permissions import (
@@ -22,15 +23,14 @@ from services.shared.identity.permissions import (
     ResponsePermission,
     SubjectPermission,
 )
-from services.shared.subjects.tokens import is_valid_subject
 from services.shared.wire.quote import quote
 
 DAY_S: Final = 86_400
-_TIME: Final = re.compile(r"([01]\d|2[0-3]):([0-5]\d):([0-5]\d)")
+LIMIT_MAX: Final = (1 << 31) - 1
+_TIME: Final = re.compile(r"([01]?[0-9]|2[0-3]):([0-5][0-9]):([0-5][0-9])")
 _LIMIT_CLAIMS: Final = (
     "pub",
     "sub",
-    "resp",
     "src",
     "times",
     "times_location",
@@ -77,7 +77,9 @@ class UserLimits(Struct, frozen=True, kw_only=True):
 
 def has_user_limits(nats: Mapping[str, Any]) -> bool:
     """Return whether the claims set any permission or limit. Users issued by a scoped signing key must not."""
-    return any(nats.get(name) not in (None, "", 0, False, [], {}) for name in _LIMIT_CLAIMS)
+    return nats.get("resp") is not None or any(
+        nats.get(name) not in (None, "", 0, False, [], {}) for name in _LIMIT_CLAIMS
+    )
 
 
 def parse_user_limits(nats: Mapping[str, Any], *, version: int) -> UserLimits:
@@ -85,33 +87,31 @@ def parse_user_limits(nats: Mapping[str, Any], *, version: int) -> UserLimits:
     limits = {name: nats.get(name, UNLIMITED if version == 1 else 0) for name in ("subs", "payload")}
     return UserLimits(
         permissions=parse_permission_claims(nats),
-        max_subscriptions=_limit(limits, "subs"),
-        max_payload_bytes=_limit(limits, "payload"),
+        max_subscriptions=get_limit(limits, "subs"),
+        max_payload_bytes=get_limit(limits, "payload"),
         bearer=get_claim(nats, "bearer_token", bool),
         proxy_required=get_claim(nats, "proxy_required", bool),
         connection_types=tuple(name.upper() for name in get_strings(nats, "allowed_connection_types")),
         sources=_sources(nats),
         times=tuple(_times(nats)),
-        times_location=get_claim(nats, "times_location", str),
+        times_location=_time_zone(nats),
     )
 
 
 def parse_permission_claims(nats: Mapping[str, Any]) -> Permissions | None:
     """Parse `pub`, `sub` and `resp`. Return None if all are unset."""
-    publish, subscribe = _direction(nats, "pub", queues=False), _direction(nats, "sub", queues=True)
+    if error := next(permission_errors(nats), ""):
+        raise ClaimsError(error)
+    publish, subscribe = _direction(nats, "pub"), _direction(nats, "sub")
     responses = _responses(get_claim(nats, "resp", dict)) if nats.get("resp") is not None else None
     if publish is None and subscribe is None and responses is None:
         return None
     return Permissions(publish=publish, subscribe=subscribe, responses=responses)
 
 
-def _direction(nats: Mapping[str, Any], name: str, *, queues: bool) -> SubjectPermission | None:
+def _direction(nats: Mapping[str, Any], name: str) -> SubjectPermission | None:
     block = get_claim(nats, name, dict)
     allow, deny = get_strings(block, "allow"), get_strings(block, "deny")
-    for subject in (*allow, *deny):
-        parts = subject.split(" ")
-        if not all(map(is_valid_subject, parts)) or len(parts) > (2 if queues else 1):
-            raise ClaimsError(f"subject {quote(subject)} is not a valid subject")
     return SubjectPermission(allow=allow or None, deny=deny) if allow or deny else None
 
 
@@ -122,17 +122,33 @@ def _responses(block: Mapping[str, Any]) -> ResponsePermission:
     )
 
 
-def _limit(limits: Mapping[str, Any], name: str) -> int:
-    return max(get_claim(limits, name, int), UNLIMITED)
+def get_limit(limits: Mapping[str, Any], name: str) -> int:
+    """Return a connection, subscription or payload limit. Only -1 is unlimited; other negative values allow nothing."""
+    value = get_claim(limits, name, int)
+    return value if value == UNLIMITED else max(min(value, LIMIT_MAX), 0)
+
+
+def _time_zone(nats: Mapping[str, Any]) -> str:
+    """Return the IANA name in `times_location`, or an empty string for the server's time zone."""
+    name = get_claim(nats, "times_location", str)
+    if name in ("", "Local"):
+        return ""
+    from zoneinfo import ZoneInfo, ZoneInfoNotFoundError  # Lazy import: rarely used.
+
+    try:
+        ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError):  # OSError: the name is a directory
+        raise ClaimsError(f"could not parse iana time zone by name: unknown time zone {quote(name)}") from None
+    return name
 
 
 def _sources(nats: Mapping[str, Any]) -> tuple[str, ...]:
     """Parse `src`: CIDR networks as a list or a comma-separated string."""
     raw = nats.get("src")
-    sources = tuple(filter(None, raw.split(","))) if isinstance(raw, str) else get_strings(nats, "src")
+    sources = tuple(filter(None, map(str.strip, raw.split(",")))) if isinstance(raw, str) else get_strings(nats, "src")
     for source in sources:
         try:
-            if "/" not in source:
+            if not source.partition("/")[2].isdigit():
                 raise ValueError(source)
             ip_network(source, strict=False)
         except ValueError:

@@ -1,15 +1,15 @@
-"""Converts an account JWT to the `AccountOptions` also used for accounts in the config file.
-
-Auth callout is rejected with ClaimsError. The
-account's `nbf` claim and its `imports`, `exports` and `wildcards` limits are accepted but not enforced.
-"""
+"""Converts an account JWT to the `AccountOptions` also used for accounts in the config file."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from typing import Any, Final
 
+from services.shared.config.jwt.account_rules import PERCENT, account_errors
+from services.shared.config.jwt.activations import parse_activation
+from services.shared.config.jwt.import_export_rules import SERVICE, STREAM, parse_sampling
 from services.shared.config.options.accounts import (
     AccountClaims,
     AccountJetStream,
@@ -30,45 +30,44 @@ from services.shared.config.options.imports_exports import (
     StreamImport,
 )
 from services.shared.config.options.mappings import MappingDestination, SubjectMapping
-from services.shared.config.units import INT32_MAX
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import UNLIMITED
-from services.shared.identity.user_limits import parse_permission_claims
-from services.shared.subjects.tokens import has_wildcard, is_valid_subject
+from services.shared.identity.revocations import parse_revocations
+from services.shared.identity.user_limits import get_limit, parse_permission_claims
 from services.shared.subjects.transform import find_mapping_error, number_wildcards
 from services.shared.wire.quote import quote
 
 _RESPONSE_TYPES: Final = {"": "Singleton", "Singleton": "Singleton", "Stream": "Streamed", "Chunked": "Chunked"}
+ERRORS_MAX: Final = 32
+"""Maximum number of validation errors in one message."""
 _SCOPE: Final = "user_scope"
-_PERCENT: Final = 100
 
 
 def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
-    """Build the options of an account, named by its public key. Raise ClaimsError for invalid or unsupported claims."""
+    """Build the options of an account, named by its public key. Raise ClaimsError for invalid claims."""
     nats = claims.nats
     if not is_public(claims.subject, KeyKind.ACCOUNT):
         raise ClaimsError(f"{quote(claims.subject)} is not an account public key")
-    _reject_unsupported(nats)
+    if errors := list(islice(account_errors(claims), ERRORS_MAX)):
+        raise ClaimsError(" ".join(errors))
     exports, import_blocks = tuple(map(_export, get_objects(nats, "exports"))), get_objects(nats, "imports")
     imports = tuple(map(_import, import_blocks))
     tokens = [get_claim(block, "token", str) for block in import_blocks]
     limits = get_claim(nats, "limits", dict)
-
-    def limit(name: str) -> int:
-        return max(min(get_claim(limits, name, int), INT32_MAX), UNLIMITED)
-
     return AccountOptions(
         name=claims.subject,
         limits=AccountLimits(
-            max_connections=limit("conn"),
-            max_subscriptions=limit("subs"),
-            max_payload_bytes=limit("payload"),
-            max_leafnodes=limit("leaf"),
+            max_connections=get_limit(limits, "conn"),
+            max_subscriptions=get_limit(limits, "subs"),
+            max_payload_bytes=get_limit(limits, "payload"),
+            max_leafnodes=get_limit(limits, "leaf"),
         ),
         trace=_trace(get_claim(nats, "trace", dict)),
-        jetstream=_tiered_jetstream(limits) or _jetstream(limits),
+        jetstream=_tiered_jetstream(tiers)
+        if (tiers := get_claim(limits, "tiered_limits", dict))
+        else _jetstream(limits),
         mappings=tuple(_mappings(get_claim(nats, "mappings", dict))),
         stream_exports=tuple(export for export in exports if isinstance(export, StreamExport)),
         service_exports=tuple(export for export in exports if isinstance(export, ServiceExport)),
@@ -80,11 +79,14 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
             name=claims.name,
             tags=claims.tags,
             expires_s=claims.expires_s,
+            not_before_s=claims.not_before_s,
             signing_keys=tuple(_signing_keys(get_claim(nats, "signing_keys", list))),
-            revocations=tuple(_revocations(nats)),
+            revocations=parse_revocations(nats),
             disallow_bearer=get_claim(limits, "disallow_bearer", bool),
             permissions=parse_permission_claims(get_claim(nats, "default_permissions", dict)),
-            tokens=tuple((imported, token) for imported, token in zip(imports, tokens, strict=True) if token),
+            activations=tuple(
+                (imported, parse_activation(token)) for imported, token in zip(imports, tokens, strict=True) if token
+            ),
             authorization=_authorization(get_claim(nats, "authorization", dict)),
         ),
     )
@@ -102,46 +104,26 @@ def _authorization(block: Mapping[str, Any]) -> ExternalAuthorization | None:
 def _trace(block: Mapping[str, Any]) -> AccountTrace | None:
     if not block:
         return None
-    destination, sampling = get_claim(block, "dest", str), get_claim(block, "sampling", int)
-    if not is_valid_subject(destination) or has_wildcard(destination):
-        raise ClaimsError(f"trace destination {destination!r} is not a valid publish subject")
-    if not 0 <= sampling <= 100:
-        raise ClaimsError(f"trace sampling {sampling} is not between 1 and 100")
-    return AccountTrace(destination=destination, sampling=sampling or 100)
-
-
-def _reject_unsupported(nats: Mapping[str, Any]) -> None:
-    if (traffic := get_claim(nats, "cluster_traffic", str)) not in ("", "system", "owner"):
-        raise ClaimsError(f"unknown cluster traffic option: {quote(traffic)}")
-
-
-def _subject(block: Mapping[str, Any], name: str = "subject") -> str:
-    subject = get_claim(block, name, str)
-    if not is_valid_subject(subject):
-        raise ClaimsError(f"subject {quote(subject)} is not a valid subject")
-    return subject
-
-
-def _kind(block: Mapping[str, Any]) -> str:
-    kind = get_claim(block, "type", str)
-    if kind not in ("stream", "service"):
-        raise ClaimsError(f"{quote(get_claim(block, 'subject', str))} must be a stream or a service, got {quote(kind)}")
-    return kind
+    sampling = get_claim(block, "sampling", int) or PERCENT
+    return AccountTrace(destination=get_claim(block, "dest", str), sampling=sampling)
 
 
 def _export(block: dict[str, Any]) -> Export:
     """Parse an export. A private export has no authorized importers until activation tokens are checked."""
-    subject, private = _subject(block), get_claim(block, "token_req", bool)
-    position = get_claim(block, "account_token_position", int)
-    if _kind(block) == "stream":
-        return StreamExport(subject=subject, account_token_position=position, token_required=private)
+    subject, position = get_claim(block, "subject", str), get_claim(block, "account_token_position", int)
+    # As in nats-server, the account token position replaces the activation token.
+    private = get_claim(block, "token_req", bool) and not position
+    revocations = parse_revocations(block)
+    if block["type"] == STREAM:
+        return StreamExport(
+            subject=subject, account_token_position=position, token_required=private, revocations=revocations
+        )
     response_type = get_claim(block, "response_type", str)
-    if response_type not in _RESPONSE_TYPES:
-        raise ClaimsError(f"invalid response type for service: {quote(response_type)}")
     return ServiceExport(
         subject=subject,
         account_token_position=position,
         token_required=private,
+        revocations=revocations,
         response_type=_RESPONSE_TYPES[response_type],
         response_threshold_ns=get_claim(block, "response_threshold", int)
         or ServiceExport(subject="").response_threshold_ns,
@@ -156,11 +138,7 @@ def _export(block: dict[str, Any]) -> Export:
 def _latency(block: Mapping[str, Any]) -> ServiceLatency | None:
     if not block:
         return None
-    sampling = block.get("sampling")
-    percent = 0 if sampling == "headers" else get_claim(block, "sampling", int)
-    if not 0 <= percent <= _PERCENT:
-        raise ClaimsError(f"sampling percentage needs to be between 1-{_PERCENT}")
-    return ServiceLatency(results=_subject(block, "results"), sampling=percent)
+    return ServiceLatency(results=get_claim(block, "results", str), sampling=parse_sampling(block))
 
 
 def _import(block: dict[str, Any]) -> Import:
@@ -168,9 +146,9 @@ def _import(block: dict[str, Any]) -> Import:
 
     `to` is the legacy form of `local_subject`: the local prefix for a stream, or the exporter's subject for a service.
     """
-    subject, account, to = _subject(block), get_claim(block, "account", str), get_claim(block, "to", str)
+    subject, account, to = (get_claim(block, name, str) for name in ("subject", "account", "to"))
     local = get_claim(block, "local_subject", str)
-    if _kind(block) == "service":
+    if block["type"] == SERVICE:
         remote_subject, local_subject = (subject, local) if local else (to or subject, subject)
         return ServiceImport(
             account=account, subject=remote_subject, to=local_subject, share=get_claim(block, "share", bool)
@@ -181,11 +159,8 @@ def _import(block: dict[str, Any]) -> Import:
     return StreamImport(account=account, subject=subject, to=local or subject, allow_trace=trace)
 
 
-def _tiered_jetstream(limits: Mapping[str, Any]) -> AccountJetStream | None:
-    """Return the limits by replica count, or None if no tier has storage."""
-    blocks = get_claim(limits, "tiered_limits", dict)
-    if blocks and _jetstream(limits) is not None:
-        raise ClaimsError("JetStream Limits and tiered JetStream Limits are mutually exclusive")
+def _tiered_jetstream(blocks: Mapping[str, Any]) -> AccountJetStream | None:
+    """Return the limits by replica count, or None if no tier has storage. Tiers replace the flat limits."""
     tiers = tuple(
         JetStreamTier(replicas=replicas, limits=tier)
         for replicas, name in enumerate(("R1", "R2", "R3", "R4", "R5"), start=1)
@@ -201,11 +176,11 @@ def _jetstream(limits: Mapping[str, Any]) -> AccountJetStream | None:
         return None
 
     def limit(name: str) -> int:
-        return get_claim(limits, name, int) or UNLIMITED
+        return max(get_claim(limits, name, int), 0) or UNLIMITED
 
     return AccountJetStream(
-        max_memory_bytes=memory,
-        max_file_bytes=disk,
+        max_memory_bytes=max(memory, UNLIMITED),
+        max_file_bytes=max(disk, UNLIMITED),
         max_streams=limit("streams"),
         max_consumers=limit("consumer"),
         max_ack_pending=limit("max_ack_pending"),
@@ -220,7 +195,7 @@ def _mappings(block: Mapping[str, Any]) -> Iterator[SubjectMapping]:
         destinations = tuple(
             MappingDestination(
                 subject=get_claim(to, "subject", str),
-                weight=get_claim(to, "weight", int) or _PERCENT,
+                weight=get_claim(to, "weight", int) or PERCENT,
                 cluster=get_claim(to, "cluster", str),
             )
             for to in get_objects(block, source)
@@ -242,9 +217,3 @@ def _signing_keys(keys: list[Any]) -> Iterator[SigningKey]:
             raise ClaimsError(f"{json.dumps(key)} is not a valid account signing key")
         template = json.dumps(get_claim(scope, "template", dict), sort_keys=True) if scope is entry else ""
         yield SigningKey(key=key, template=template)
-
-
-def _revocations(nats: Mapping[str, Any]) -> Iterator[tuple[str, int]]:
-    block = get_claim(nats, "revocations", dict)
-    for key in block:
-        yield key, get_claim(block, key, int)

@@ -1,61 +1,43 @@
-"""Validates activation tokens, which authorize imports of private exports.
-
-Tokens with `exp` or `nbf` are not supported because nothing re-evaluates them over time. Their imports stay inactive.
-"""
+"""Activation tokens, which authorize imports of private exports."""
 
 from __future__ import annotations
 
 from services.shared.config.options.accounts import AccountOptions
-from services.shared.config.options.imports_exports import Export, Import, ServiceImport
-from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, decode_unverified, get_claim, get_objects, verify_jwt
-from services.shared.subjects.tokens import covers
-
-ALL_ACCOUNTS = "*"
+from services.shared.config.options.imports_exports import Activation, Export, ValidityPeriod
+from services.shared.identity.jwt_validation import get_claim, verify_jwt
+from services.shared.identity.revocations import is_revoked
 
 
-def is_activated(imported: Import, *, importer: AccountOptions, exporter: AccountOptions, export: Export) -> bool:
-    """Return whether the importer has a valid, unrevoked token from the exporter for this import."""
-    token = next((token for candidate, token in _tokens(importer) if candidate == imported), "")
-    kind = "service" if isinstance(imported, ServiceImport) else "stream"
-    try:
-        claims = verify_jwt(token, "activation")
-        granted = get_claim(claims.nats, "subject", str)
-        return (
-            claims.subject == importer.name
-            and get_claim(claims.nats, "kind", str) == kind
-            and covers(granted, imported.subject)
-            and covers(export.subject, granted)
-            and _is_signed_by(claims, exporter)
-            and not claims.expires_s
-            and not claims.not_before_s
-            and not _is_revoked(claims, exporter, export, kind)
-        )
-    except ClaimsError:
-        return False
+def parse_activation(token: str) -> Activation:
+    """Verify and parse an activation token. Raise ClaimsError if it is malformed."""
+    claims = verify_jwt(token, "activation")
+    limited = claims.not_before_s or claims.expires_s
+    return Activation(
+        issuer=claims.issuer,
+        issuer_account=get_claim(claims.nats, "issuer_account", str),
+        issued_s=claims.issued_s,
+        period=ValidityPeriod(not_before_s=claims.not_before_s, expires_s=claims.expires_s) if limited else None,
+    )
 
 
-def _tokens(account: AccountOptions) -> tuple[tuple[Import, str], ...]:
-    return () if account.claims is None else account.claims.tokens
+def find_activation_problem(
+    activation: Activation | None, *, importer: str, exporter: AccountOptions, export: Export
+) -> str:
+    """Return why the token does not open the private export, or an empty string if it does.
+
+    The router applies the token's validity period, because it has a clock.
+    """
+    if activation is None:
+        return "the export is private and the import has no activation token"
+    if not _is_signed_by(activation, exporter):
+        return "the activation token is not signed by a current key of the exporting account"
+    if is_revoked(export.revocations, importer, issued_s=activation.issued_s):
+        return "the activation token is revoked"
+    return ""
 
 
-def _is_signed_by(claims: Claims, exporter: AccountOptions) -> bool:
-    """Return whether the token was signed by the exporter or one of its signing keys."""
-    if claims.issuer == exporter.name:
-        return True
+def _is_signed_by(activation: Activation, exporter: AccountOptions) -> bool:
+    if activation.issuer == exporter.name:
+        return activation.issuer_account in ("", exporter.name)
     keys = () if exporter.claims is None else exporter.claims.signing_keys
-    issuer_account = get_claim(claims.nats, "issuer_account", str)
-    return issuer_account == exporter.name and any(key.key == claims.issuer for key in keys)
-
-
-def _is_revoked(claims: Claims, exporter: AccountOptions, export: Export, kind: str) -> bool:
-    assert exporter.claims is not None, "only JWTs have private exports"
-    for block in get_objects(get_claim(decode_unverified(exporter.claims.jwt), "nats", dict), "exports"):
-        if (block.get("subject"), block.get("type")) == (export.subject, kind):
-            revocations = get_claim(block, "revocations", dict)
-            return any(
-                claims.issued_s <= get_claim(revocations, key, int)
-                for key in (claims.subject, ALL_ACCOUNTS)
-                if key in revocations
-            )
-    return False
+    return activation.issuer_account == exporter.name and any(key.key == activation.issuer for key in keys)

@@ -6,28 +6,35 @@ exporter can change its JWT at any time.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
 from services.shared.config.import_validation import find_export, find_invalid_imports
-from services.shared.config.jwt.activations import is_activated
+from services.shared.config.jwt.activations import find_activation_problem
+from services.shared.config.jwt.operator_claims import strict_issuers
 from services.shared.config.options.accounts import AccountClaims, AccountOptions
-from services.shared.config.options.imports_exports import Export, Import, ServiceImport
+from services.shared.config.options.imports_exports import Export, Import, InactiveImport, ServiceImport, StreamImport
 from services.shared.config.options.node import Options
 
 PLACEHOLDER_CLAIMS: Final = AccountClaims(jwt="", issuer="")
 """Claims of a system account whose JWT has not arrived yet. A holder of the account's key can push it."""
 
 _ExportT = TypeVar("_ExportT", bound=Export)
+_ImportT = TypeVar("_ImportT", StreamImport, ServiceImport)
 
 
 def with_trusted_accounts(options: Options) -> Options:
     """Return `options` with the system account and all accounts issued by trusted operators."""
     operators = options.operators
     issuers = operators.issuers
-    issued = [account for account in operators.preloads if account.claims and account.claims.issuer in issuers]
+    strict = strict_issuers(operators.jwts)
+    issued = [
+        replace(account, claims=replace(account.claims, strict=True)) if account.claims.issuer in strict else account
+        for account in operators.preloads
+        if account.claims and account.claims.issuer in issuers
+    ]
     system_account = options.system_account or operators.system_account
     if operators.has_dynamic_resolver and system_account not in ("", *(account.name for account in issued)):
         issued.append(AccountOptions(name=system_account, claims=PLACEHOLDER_CLAIMS))
@@ -41,51 +48,87 @@ def with_trusted_accounts(options: Options) -> Options:
 
 def _authorize_imports(known: Mapping[str, AccountOptions]) -> list[AccountOptions]:
     """Drop invalid imports, and add importers with valid activation tokens to the private exports."""
-    invalid: dict[str, list[Import]] = {}
-    activated: dict[tuple[str, Export], list[str]] = {}
-    for importer in known.values():
-        imports: tuple[Import, ...] = (*importer.stream_imports, *importer.service_imports)
-        for imported in imports:
-            exporter = known.get(imported.account)
-            export = None if exporter is None else find_export(_exports(exporter, imported), imported.subject)
-            if exporter is None or export is None or not export.token_required:
-                continue
-            if is_activated(imported, importer=importer, exporter=exporter, export=export):
-                activated.setdefault((exporter.name, export), []).append(importer.name)
-            else:
-                invalid.setdefault(importer.name, []).append(imported)
+    activations = _Activations(known)
+    known = {name: activations.check_imports(account) for name, account in known.items()}
+    known = {name: activations.open_exports(account) for name, account in known.items()}
+    invalid: dict[str, list[InactiveImport]] = {}
+    for error in find_invalid_imports(known):
+        invalid.setdefault(error.importer, []).append(InactiveImport(error.imported, error.text))
+    return [_drop_imports(account, invalid.get(account.name, ())) for account in known.values()]
 
-    def with_importers(account: AccountOptions, exports: Sequence[_ExportT]) -> tuple[_ExportT, ...]:
-        return tuple(
-            replace(item, accounts=tuple(activated.get((account.name, item), item.accounts))) for item in exports
+
+class _Activations:
+    """Matches imports with exports and checks their activation tokens. Call `check_imports` for all accounts first."""
+
+    def __init__(self, known: Mapping[str, AccountOptions]) -> None:
+        self._known = known
+        self._importers: dict[str, dict[tuple[type, str], list[str]]] = {}
+        """By exporting account, then by the export's type and subject."""
+
+    def check_imports(self, account: AccountOptions) -> AccountOptions:
+        """Return the account without its unauthorized imports."""
+        if account.claims is None or not (account.stream_imports or account.service_imports):
+            return account
+        inactive: list[InactiveImport] = []
+        return replace(
+            account,
+            stream_imports=tuple(self._authorized(account.stream_imports, account, inactive)),
+            service_imports=tuple(self._authorized(account.service_imports, account, inactive)),
+            claims=replace(account.claims, inactive_imports=tuple(inactive)),
         )
 
-    if activated:
-        known = {
-            name: replace(
-                account,
-                stream_exports=with_importers(account, account.stream_exports),
-                service_exports=with_importers(account, account.service_exports),
+    def open_exports(self, account: AccountOptions) -> AccountOptions:
+        """Return the account with the authorized importers listed in its private exports."""
+        importers = self._importers.get(account.name)
+        if importers is None:
+            return account
+
+        def opened(exports: Sequence[_ExportT]) -> tuple[_ExportT, ...]:
+            return tuple(
+                replace(item, accounts=tuple(importers.get((type(item), item.subject), ()))) for item in exports
             )
-            for name, account in known.items()
-        }
-    known = {name: _drop_imports(account, invalid.get(name, [])) for name, account in known.items()}
-    invalid.clear()
-    for error in find_invalid_imports(known):
-        invalid.setdefault(error.importer, []).append(error.imported)
-    return [_drop_imports(account, invalid.get(account.name, [])) for account in known.values()]
+
+        return replace(
+            account, stream_exports=opened(account.stream_exports), service_exports=opened(account.service_exports)
+        )
+
+    def _authorized(
+        self, imports: Iterable[_ImportT], importer: AccountOptions, inactive: list[InactiveImport]
+    ) -> Iterator[_ImportT]:
+        tokens = {} if importer.claims is None else dict(importer.claims.activations)
+        for imported in imports:
+            exporter = self._known.get(imported.account)
+            export = None if exporter is None else find_export(_exports(exporter, imported), imported.subject)
+            if exporter is None:
+                problem = "the exporting account is unknown or invalid"
+            elif export is None:
+                problem = "the exporting account does not export this subject"
+            elif not export.token_required:
+                yield imported
+                continue
+            elif not (
+                problem := find_activation_problem(
+                    tokens.get(imported), importer=importer.name, exporter=exporter, export=export
+                )
+            ):
+                by_export = self._importers.setdefault(exporter.name, {})
+                by_export.setdefault((type(export), export.subject), []).append(importer.name)
+                yield replace(imported, period=tokens[imported].period)
+                continue
+            inactive.append(InactiveImport(imported, problem))
 
 
 def _exports(account: AccountOptions, imported: Import) -> Sequence[Export]:
     return account.service_exports if isinstance(imported, ServiceImport) else account.stream_exports
 
 
-def _drop_imports(account: AccountOptions, invalid: Sequence[Import]) -> AccountOptions:
+def _drop_imports(account: AccountOptions, invalid: Sequence[InactiveImport]) -> AccountOptions:
     if not invalid or account.claims is None:
         return account
+    dropped = {id(item.imported) for item in invalid}  # by identity, so that the first of two equal imports stays
     return replace(
         account,
-        stream_imports=tuple(item for item in account.stream_imports if item not in invalid),
-        service_imports=tuple(item for item in account.service_imports if item not in invalid),
-        claims=replace(account.claims, complete=False),
+        stream_imports=tuple(item for item in account.stream_imports if id(item) not in dropped),
+        service_imports=tuple(item for item in account.service_imports if id(item) not in dropped),
+        claims=replace(account.claims, inactive_imports=(*account.claims.inactive_imports, *invalid)),
     )

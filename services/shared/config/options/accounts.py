@@ -9,7 +9,9 @@ from msgspec import Struct
 if TYPE_CHECKING:
     from services.shared.config.options.authorization import UserOptions
     from services.shared.config.options.imports_exports import (
+        Activation,
         Import,
+        InactiveImport,
         ServiceExport,
         ServiceImport,
         StreamExport,
@@ -17,6 +19,7 @@ if TYPE_CHECKING:
     )
     from services.shared.config.options.mappings import SubjectMapping
     from services.shared.identity.permissions import Permissions
+    from services.shared.identity.revocations import Revocations
 
 
 class AccountLimits(Struct, frozen=True, kw_only=True):
@@ -67,9 +70,8 @@ class ExternalAuthorization(Struct, frozen=True, kw_only=True):
 class AccountClaims(Struct, frozen=True, kw_only=True):
     """Account settings that only a JWT can express. Times are Unix seconds, 0 if unset.
 
-    `revocations` pairs a user key (`*` for all) with the issue time up to which its JWTs are revoked. `permissions` is
-    the default for users. `tokens` holds the activation tokens of imports. `complete` is False if invalid imports were
-    dropped.
+    `permissions` is the default for users. `activations` holds the tokens of imports, and `inactive_imports` the
+    imports that were dropped. With `strict`, the account's identity key cannot issue users.
     """
 
     jwt: str
@@ -77,12 +79,14 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     name: str = ""
     tags: tuple[str, ...] = ()
     expires_s: int = 0
+    not_before_s: int = 0
+    strict: bool = False
     signing_keys: tuple[SigningKey, ...] = ()
-    revocations: tuple[tuple[str, int], ...] = ()
+    revocations: Revocations = ()
     disallow_bearer: bool = False
     permissions: Permissions | None = None
-    tokens: tuple[tuple[Import, str], ...] = ()
-    complete: bool = True
+    activations: tuple[tuple[Import, Activation], ...] = ()
+    inactive_imports: tuple[InactiveImport, ...] = ()
     authorization: ExternalAuthorization | None = None
 
 

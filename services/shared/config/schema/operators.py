@@ -34,11 +34,14 @@ def parse_operators(entry: Entry) -> Fields:
         claims = [verify_jwt(token, "operator") for token in tokens]
         for operator in claims:
             _check_version(operator, entry)
+            get_claim(operator.nats, "account_server_url", str)
         strict = bool(claims) and get_claim(claims[0].nats, "strict_signing_key_usage", bool)
         keys = [key for operator in claims for key in _issuer_keys(operator)]
         system = next((name for operator in claims if (name := get_claim(operator.nats, "system_account", str))), "")
     except ClaimsError as error:
         raise entry.error(f"error parsing operator JWT: {error}") from None
+    if invalid := [key for key in keys if not is_public(key, KeyKind.OPERATOR)]:
+        raise entry.error(f"trusted Keys {quote(invalid[0])} are required to be a valid public operator nkey")
     fields: dict[str, Any] = {
         "operators.jwts": tuple(tokens),
         "operators.trusted_keys": tuple(keys),
@@ -97,7 +100,7 @@ def parse_pinned_accounts(entry: Entry) -> tuple[str, ...]:
 
 
 def parse_preloads(entry: Entry) -> tuple[AccountOptions, ...]:
-    """Parse `resolver_preload`. Invalid JWTs are reported and omitted."""
+    """Parse `resolver_preload`. A malformed JWT is an error; an account with invalid claims is left out with a warning."""
     data = entry.value.data
     if not isinstance(data, dict):
         raise entry.error("preload should be a map of account_public_key:account_jwt")
@@ -105,6 +108,8 @@ def parse_preloads(entry: Entry) -> tuple[AccountOptions, ...]:
     for key, value in data.items():
         try:
             accounts.append(_account(key, value))
+        except ClaimsError as error:
+            entry.context.ignored_options.append(f"Account [{key}] has validation issues and is not loaded: {error}")
         except OptionError as error:
             entry.context.diagnostics.add_error(error.message, at=error.at)
     return tuple(accounts)
@@ -120,10 +125,7 @@ def _account(key: str, value: Value) -> AccountOptions:
         raise OptionError("invalid account JWT", at=value.at) from None
     if claims.subject != key:
         raise OptionError(f"preload {quote(key)} has the JWT of account {quote(claims.subject)}", at=value.at)
-    try:
-        return build_account_options(claims, jwt=token)
-    except ClaimsError as error:
-        raise OptionError(f"account {key} cannot be loaded: {error}", at=value.at) from None
+    return build_account_options(claims, jwt=token)
 
 
 def _strings(entry: Entry, option: str) -> Sequence[str]:

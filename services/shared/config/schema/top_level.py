@@ -61,10 +61,11 @@ def build_options(
     fields = read_block(config, _RULES, context, unknown=_unknown)
     options = apply_fields(base, fields | {"ignored_options": tuple(dict.fromkeys(context.ignored_options))})
     if options.operators.enabled:
+        from services.shared.config.jwt.operator_claims import with_operator_defaults
         from services.shared.config.jwt.pushed_accounts import with_pushed_accounts
         from services.shared.config.jwt.trusted_accounts import with_trusted_accounts
 
-        options = with_trusted_accounts(with_pushed_accounts(options, read_stored_jwts))
+        options = with_trusted_accounts(with_pushed_accounts(with_operator_defaults(options), read_stored_jwts))
     return options, diagnostics
 
 

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+from services.router.accounts.import_installer import ImportInstaller
 from services.router.accounts.imports import (
     AccountImports,
     ResolvedServiceImport,
     ResolvedStreamImport,
     imports_by_account,
-    install_imports,
 )
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import ServiceExport, ServiceImport, StreamExport, StreamImport
 from services.shared.config.options.node import Options
 from services.shared.engine.manual import ManualEngine
+from services.shared.telemetry.log import Logger
 from tests.golden.manual_router import ManualRouter
 
 EXPORTER = AccountOptions(
@@ -67,9 +68,11 @@ def test_only_accounts_whose_imports_changed_are_installed() -> None:
     for name in ("E", "A", "B", "C"):
         engine.install_account(numbers.number(name))
 
+    installer = ImportInstaller(engine, numbers, server_name="N", log=Logger(print), wall_s=lambda: 0)
+
     def installed(before: dict[str, AccountImports], after: dict[str, AccountImports]) -> list[str]:
         engine.installed = []
-        install_imports(engine, numbers, server_name="N", before=before, after=after)
+        installer.install(before=before, after=after)
         return [numbers.name(number) for number in engine.installed]
 
     assert installed({}, {"A": one, "B": one}) == ["A", "B"]

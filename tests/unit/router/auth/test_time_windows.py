@@ -8,7 +8,7 @@ import pytest
 
 from services.router.auth.time_windows import SECOND_NS, window_end_ns
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.user_limits import TimeRange, UserLimits
+from services.shared.identity.user_limits import TimeRange, UserLimits, parse_user_limits
 
 HOUR_S = 3600
 
@@ -44,4 +44,4 @@ def test_overlapping_windows_end_with_the_latest() -> None:
 
 def test_unknown_time_zone_is_rejected() -> None:
     with pytest.raises(ClaimsError, match="unknown time zone"):
-        window_end_ns(UserLimits(times_location="Nowhere/At all"), now_ns=at(9))
+        parse_user_limits({"times_location": "Nowhere/At all"}, version=2)

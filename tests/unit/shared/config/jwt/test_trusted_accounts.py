@@ -6,7 +6,7 @@ import pytest
 
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.accounts import AccountJetStream, AccountOptions
-from services.shared.config.options.imports_exports import ServiceImport, StreamImport
+from services.shared.config.options.imports_exports import ServiceImport, StreamImport, ValidityPeriod
 from services.shared.config.options.mappings import MappingDestination, SubjectMapping
 from services.shared.config.validation import validate_options
 from tests.kit.config_files import load
@@ -68,7 +68,7 @@ def test_unauthorized_imports_are_dropped() -> None:
         stream("open.a", to="old"),
         stream("open.*.b", local_subject="new.$1"),
         stream("closed"),
-        stream("private.b", token=token()),
+        stream("private.b"),
         stream("private.a", token=token()),
         {"subject": "do", "account": APP.public, "type": "service", "local_subject": "ask"},
         {"subject": "called", "to": "do", "account": APP.public, "type": "service"},
@@ -90,11 +90,14 @@ def test_unauthorized_imports_are_dropped() -> None:
         ServiceImport(account=APP.public, subject="do", to="called"),
     )
     assert importer.claims is not None
-    assert not importer.claims.complete
+    assert [(item.imported.subject, item.reason) for item in importer.claims.inactive_imports] == [
+        ("closed", "the exporting account does not export this subject"),
+        ("private.b", "the export is private and the import has no activation token"),
+        ("x", "the exporting account is unknown or invalid"),
+    ]
     imports[4] = stream("private.a", token=token(exp=1 << 40))
-    assert (
-        len(accounts({**jwts, OTHER: account_jwt(OTHER, OPERATOR, imports=imports)})[OTHER.public].stream_imports) == 2
-    )
+    importer = accounts({**jwts, OTHER: account_jwt(OTHER, OPERATOR, imports=imports)})[OTHER.public]
+    assert importer.stream_imports[2].period == ValidityPeriod(expires_s=1 << 40)
 
 
 def test_valid_options_pass() -> None:
