@@ -10,6 +10,7 @@ import trio
 from services.resolver.server import Resolver
 from services.resolver.store import ClaimsStore
 from services.shared.config.options.node import Options
+from services.shared.config.options.operators import needs_resolver_role
 from services.shared.files.directory_lock import DirectoryLockedError, lock_directory
 from services.shared.process.control import ControlChannel, Failed
 from services.shared.process.role_plan import RolePlan
@@ -22,8 +23,10 @@ LOCK_TIMEOUT_S = 2.0
 def run(plan: RolePlan) -> int:
     """Serve until stopped and return the process exit code."""
     operators = plan.options.operators
-    if plan.control is None or not operators.has_dynamic_resolver:
-        os.write(2, b"The resolver needs a supervisor, and a resolver directory or URL in the configuration\n")
+    if plan.control is None or not needs_resolver_role(plan.options):
+        os.write(
+            2, b"The resolver needs a supervisor, and an account resolver and a system account in the configuration\n"
+        )
         return 1
     channel = ControlChannel(plan.control)
 
@@ -37,7 +40,8 @@ def run(plan: RolePlan) -> int:
         channel.send(Failed(text=f"Can't start the resolver: dir needs to point to an accessible directory: {error}"))
         return 1
     if operators.directory is not None:
-        log.info(f"Managing all jwt in exclusive directory {operators.directory.path}")
+        share = "all" if store.is_full else "some"
+        log.info(f"Managing {share} jwt in exclusive directory {operators.directory.path}")
     try:
         resolver = Resolver(plan, channel, log, store)
     except (OSError, ValueError) as error:

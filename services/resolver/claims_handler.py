@@ -40,7 +40,7 @@ class ClaimsResult(Struct, frozen=True, kw_only=True):
 class ClaimsHandler:
     """Serves claims requests from a store. `server` returns the `server` object for each response."""
 
-    __slots__ = ("_is_active", "_operators", "_profile", "_server", "_store", "system_account")
+    __slots__ = ("_is_active", "_operator_keys", "_operators", "_profile", "_server", "_store", "system_account")
 
     def __init__(
         self,
@@ -55,6 +55,7 @@ class ClaimsHandler:
         self._is_active = is_active
         self._store = store
         self._operators = operators
+        self._operator_keys = {verify_jwt(jwt, "operator").subject for jwt in operators.jwts}
         self._server = server
         self.system_account = system_account
 
@@ -72,14 +73,28 @@ class ClaimsHandler:
         """Handle a pushed account JWT. Its subject must equal `expected_account`, if given."""
         if not token and expected_account and self._profile.skipped:
             return ClaimsResult(account=expected_account, error="jwt update error - request body is empty")
-        claims = _try_decode(token)
-        account = expected_account or ("" if claims is None else claims.subject)
-        if account and self._profile.skipped and not self._is_active(account):
-            return ClaimsResult(account=account, message=self._profile.skipped)
+        if self._profile.skipped:
+            claims = None if expected_account else _try_decode(token)
+            account = expected_account if claims is None else claims.subject
+            if account and not self._is_active(account):
+                return ClaimsResult(account=account, message=self._profile.skipped)
         return self.store_jwt(token, expected_account=expected_account)
 
     def store_jwt(self, token: str, *, expected_account: str = "") -> ClaimsResult:
         """Validate and store an account JWT from any source."""
+        result = self.validate(token, expected_account=expected_account)
+        return result if result.error else self.store_valid_jwt(token, account=result.account)
+
+    def store_valid_jwt(self, token: str, *, account: str) -> ClaimsResult:
+        """Store a JWT that has passed `validate`."""
+        try:
+            changes = {account: token} if self._store.put(account, token) else {}
+        except (StoreFullError, OSError) as error:
+            return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
+        return ClaimsResult(account=account, message=self._profile.updated, changes=changes)
+
+    def validate(self, token: str, *, expected_account: str = "") -> ClaimsResult:
+        """Check that a JWT is trusted and supported. The result has its account and any error."""
         account = UNKNOWN_ACCOUNT
         try:
             claims = verify_jwt(token, "account")
@@ -87,22 +102,17 @@ class ClaimsHandler:
             if expected_account not in ("", account):
                 account = expected_account
                 raise ClaimsError("subject does not match jwt content")
-            if self._operators.strict and claims.issuer in self._operator_keys():
+            if self._operators.strict and claims.issuer in self._operator_keys:
                 raise ClaimsError("operator requires issuer to be a signing key")
             if claims.issuer not in self._operators.issuers:
                 raise ClaimsError(self._profile.untrusted_issuer)
-            try:
-                build_account_options(claims, jwt=token)
-            except ClaimsError as error:
-                return ClaimsResult(account=account, error=f"{self._profile.invalid} - validation errors: [{error}]")
-            changes = {account: token} if self._store.put(account, token) else {}
-        except (ClaimsError, StoreFullError, OSError) as error:
+        except ClaimsError as error:
             return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
-        return ClaimsResult(account=account, message=self._profile.updated, changes=changes)
-
-    def _operator_keys(self) -> set[str]:
-        """Return the operators' identity keys."""
-        return {verify_jwt(jwt, "operator").subject for jwt in self._operators.jwts}
+        try:
+            build_account_options(claims, jwt=token)
+        except ClaimsError as error:
+            return ClaimsResult(account=account, error=f"{self._profile.invalid} - validation errors: [{error}]")
+        return ClaimsResult(account=account)
 
     def lookup(self, account: str) -> bytes | None:
         """Return an account's JWT, empty bytes if it is unknown, or None if `account` is not a public key."""
@@ -110,24 +120,20 @@ class ClaimsHandler:
 
     def list_accounts(self, *, now_s: int) -> bytes:
         """Encode the list of unexpired accounts."""
-        return encode_json({"data": [account for account, _ in self._unexpired(now_s)], "server": self._server()})
+        return encode_json({"data": self._store.unexpired(now_s=now_s), "server": self._server()})
 
     def pack(self, digest: bytes, *, now_s: int) -> list[bytes]:
         """Return the PACK responses: all unexpired JWTs unless `digest` matches, then an empty terminator."""
         if digest == self._store.digest():
             return [b""]
-        return [*(f"{account}|{token}".encode() for account, token in self._unexpired(now_s)), b""]
-
-    def _unexpired(self, now_s: int) -> list[tuple[str, str]]:
-        return [
-            (account, token)
-            for account, token in self._store.tokens.items()
-            if (claims := _try_decode(token)) is not None and not 0 < claims.expires_s < now_s
-        ]
+        tokens = self._store.tokens
+        return [*(f"{account}|{tokens[account]}".encode() for account in self._store.unexpired(now_s=now_s)), b""]
 
     def merge(self, packed: str) -> Mapping[str, str]:
         """Merge one line of a peer's PACK response and return the changes. The more recently issued JWT wins."""
         account, _, token = packed.partition("|")
+        if self._store.tokens.get(account) == token:
+            return {}
         remote, local = _try_decode(token), _try_decode(self._store.tokens.get(account, ""))
         if local is not None and local.issuer not in self._operators.issuers:
             local = None  # left over from a different operator
@@ -150,7 +156,9 @@ class ClaimsHandler:
         changes: dict[str, str] = {}
         for account in accounts:
             try:
-                changes |= {account: ""} if self._store.remove(account) else {}
+                # A cache may have evicted the JWT of an active account.
+                if self._store.remove(account) or self._is_active(account):
+                    changes[account] = ""
             except OSError as error:
                 failures.append(str(error))
         if failures:
@@ -176,8 +184,6 @@ class ClaimsHandler:
             raise ClaimsError("malformed request")
         if self.system_account in accounts:
             raise ClaimsError("not allowed to delete system account")
-        if preloaded := set(accounts) & set(operators.directory.preloaded):
-            raise ClaimsError(f"{min(preloaded)} is in the configuration (resolver_preload)")
         return accounts
 
 

@@ -8,7 +8,9 @@ from typing import Final
 
 import trio
 
+from services.resolver.lookups import FetchError
 from services.resolver.parser import Message
+from services.shared.files.jwt_store import decode_jwt
 
 NOT_FOUND_GRACE_S: Final = 0.5
 """How long to wait for other servers after the first "not found" response."""
@@ -33,7 +35,7 @@ class PeerLookups:
         self._pending: dict[str, _Lookup] = {}
 
     async def find(self, account: str, *, timeout_s: float) -> str:
-        """Return an account's JWT, or an empty string if no server has it."""
+        """Return an account's JWT. Raise FetchError if no server has it."""
         reply, lookup = f"{self._inbox}.{next(self._request_ids)}", _Lookup()
         self._pending[reply] = lookup
         self._publish(f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.LOOKUP", reply)
@@ -45,6 +47,9 @@ class PeerLookups:
                     nursery.cancel_scope.cancel()
         finally:
             del self._pending[reply]
+        if not lookup.token:
+            reason = "account jwt not found" if lookup.has_response.is_set() else "fetching jwt timed out"
+            raise FetchError(f"{reason}: {account}")
         return lookup.token
 
     async def _stop_waiting(self, lookup: _Lookup) -> None:
@@ -60,7 +65,7 @@ class PeerLookups:
         if lookup is None:
             return True
         if message.body:
-            lookup.token = message.body.decode(errors="replace")
+            lookup.token = decode_jwt(message.body)
         if message.body or message.headers:  # headers only: no responders
             lookup.is_done.set()
         lookup.has_response.set()

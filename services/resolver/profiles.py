@@ -1,4 +1,4 @@
-"""Subscriptions and response messages of the full, cache and URL resolver types."""
+"""Subscriptions and response messages of the full, cache, URL and memory resolver types."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ CACHE: Final = ResolverProfile(
     invalid="jwt update cache validation failed",
     skipped="jwt update cache skipped",
 )
-URL: Final = ResolverProfile(
+URL_OR_MEMORY: Final = ResolverProfile(
     subjects=tuple((subject, "") for subject in _ACCOUNT_UPDATE_SUBJECTS),
     updated="jwt updated",
     skipped="jwt update skipped",
@@ -57,6 +57,6 @@ URL: Final = ResolverProfile(
 
 def select_profile(operators: OperatorOptions) -> ResolverProfile:
     """Return the profile for the configured resolver type."""
-    if operators.url:
-        return URL
-    return CACHE if operators.directory is not None and operators.directory.is_cache else FULL
+    if operators.directory is None:
+        return URL_OR_MEMORY
+    return CACHE if operators.directory.is_cache else FULL

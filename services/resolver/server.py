@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, assert_never
 
 import trio
@@ -12,13 +12,15 @@ import trio
 from services.resolver.activation import AccountActivator
 from services.resolver.claims_handler import ClaimsHandler, ClaimsResult
 from services.resolver.link import RouterLink
+from services.resolver.loader import AccountLoader
+from services.resolver.lookups import FetchError, Lookups
 from services.resolver.parser import Message
 from services.resolver.peer_lookups import PeerLookups
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore
-from services.shared.config.jwt.active_accounts import summarize_account
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import OperatorOptions, ResolverDirectory
+from services.shared.files.jwt_store import decode_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.process.control import (
     AccountLookupDone,
@@ -50,8 +52,8 @@ EXPIRY_INTERVAL_MAX_S: Final = 60.0
 """Maximum interval between cache expiry sweeps."""
 INITIAL_BACKOFF_S: Final = 0.5
 """Peers may be unreachable at startup, so PACK requests are retried with exponential backoff from this value."""
-DEPENDENCIES_MAX: Final = 1000
-"""Maximum number of accounts visited when following imports."""
+REQUIRED_INTERVAL_S: Final = 1.0
+"""Interval between fetches of a missing account that the node itself needs."""
 _PACK: Final = "$SYS.REQ.CLAIMS.PACK"
 
 
@@ -66,7 +68,8 @@ class Resolver:
         self._info = server_info(plan.options, plan.identity)
         self._seq = 0
         self._activator = AccountActivator(channel.send, plan.options)
-        self._handler = self._make_handler(plan.options)
+        self._loader = AccountLoader(store, self._activator, handler=lambda: self._handler, find=self._find, log=log)
+        self._handler: ClaimsHandler = self._make_handler(plan.options)
         self._inbox = f"_INBOX.{random.randbytes(11).hex()}"
         operators = plan.options.operators
         subjects = (*select_profile(operators).subjects, (self._inbox, ""), (f"{self._inbox}.*", ""))
@@ -76,7 +79,7 @@ class Resolver:
         self._peer_lookups = PeerLookups(
             self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply)
         )
-        self._url_lookups = _create_url_lookups(operators, log) if operators.url else None
+        self._url_lookups = _create_url_lookups(operators) if operators.url else None
         self._pack_received = trio.Event()
         self._pack_deadline = 0.0
 
@@ -89,7 +92,7 @@ class Resolver:
         relay = Relay(
             self._dialer,
             on_lookup=lambda account: self._nursery.start_soon(self._look_up, account),
-            on_sync=lambda accounts: self._nursery.start_soon(self._synchronize, accounts),
+            on_sync=self._on_sync,
         )
         self._activator.relay = relay.push
         return relay
@@ -103,7 +106,7 @@ class Resolver:
             options.operators,
             system_account=options.system_account,
             server=self._server,
-            is_active=lambda account: account in self._activator.accounts,
+            is_active=self._loader.is_in_use,
         )
 
     def _server(self) -> dict[str, Any]:
@@ -126,22 +129,38 @@ class Resolver:
 
     async def _report_ready(self) -> None:
         await self._link.is_up.wait()
-        if self._handler.system_account in self._activator.missing:
+        if self._url_lookups is not None:
+            try:
+                await self._url_lookups.probe(timeout_s=self._timeout_s)
+            except FetchError as error:
+                self._channel.send(Failed(text=str(error)))
+                return
+            await self._loader.load(self._activator.missing)  # the URL is the only source of the system account
+        is_bootstrapping = self._handler.system_account in self._activator.missing
+        if is_bootstrapping:
             self._log.info("Using bootstrapping system account")
-        if self._url_lookups is None:
-            self._channel.send(Ready())
-            await self._load_missing()
-            return
-        error = await self._url_lookups.probe(timeout_s=self._timeout_s)
-        if error:
-            self._channel.send(Failed(text=error))
-            return
-        await self._load_missing()  # the URL is the only source of the system account
         self._channel.send(Ready())
+        if self._options.operators.directory is not None:
+            await self._loader.load(self._activator.missing)
+        if self._options.operators.has_dynamic_resolver:
+            await self._fetch_required(is_bootstrapping=is_bootstrapping)
 
-    async def _load_missing(self) -> None:
-        """Look up and activate accounts that are required but not yet loaded."""
-        await self._activate(await self._collect_jwts(self._activator.missing, fetch=True))
+    async def _fetch_required(self, *, is_bootstrapping: bool) -> None:
+        """Keep fetching the system account and the accounts of leafnode remotes while they are missing.
+
+        No CONNECT triggers a lookup of these.
+        """
+        while True:
+            await trio.sleep(REQUIRED_INTERVAL_S)
+            system, leafnodes = self._handler.system_account, self._options.leafnodes
+            required = {system, *(remote.account for remote in (() if leafnodes is None else leafnodes.remotes))}
+            missing = [
+                name for name in required if name in self._activator.missing and is_public(name, KeyKind.ACCOUNT)
+            ]
+            await self._loader.load(missing, is_retry=True)
+            if is_bootstrapping and system in self._activator.accounts:
+                is_bootstrapping = False
+                self._log.info("System account fetched and updated")
 
     async def _handle_command(self, command: SupervisorCommand) -> None:
         match command:
@@ -152,9 +171,8 @@ class Resolver:
             case Reload():
                 self._options = command.options
                 self._activator.reload(command.options)
-                if command.options.operators.has_dynamic_resolver:
-                    self._handler = self._make_handler(command.options)
                 if not command.only_accounts:
+                    self._handler = self._make_handler(command.options)
                     self._reload_store(command.options)
                     await self._reload_url_client(command.options)
                     if self._relay is not None:
@@ -174,7 +192,7 @@ class Resolver:
         if self._url_lookups is None:
             return
         try:
-            before, self._url_lookups = self._url_lookups, _create_url_lookups(options.operators, self._log)
+            before, self._url_lookups = self._url_lookups, _create_url_lookups(options.operators)
         except (OSError, ValueError) as error:
             self._log.error(f"Failed to reload resolver_tls, keeping the previous settings: {error}")
             return
@@ -189,75 +207,30 @@ class Resolver:
             return
         for account in options.accounts:
             token = "" if account.claims is None else account.claims.jwt
-            if token and self._store.tokens.get(account.name) != token:
+            if token and options.operators.directory is None:
+                self._store.put(account.name, token)
+            elif token:
                 self._handler.merge(f"{account.name}|{token}")
 
-    # Account lookup and activation.
+    # Account lookup.
+
+    async def _find(self, account: str) -> str:
+        lookups: Lookups = self._url_lookups or self._peer_lookups
+        return await lookups.find(account, timeout_s=self._timeout_s)
 
     async def _look_up(self, account: str) -> None:
         """Look up and activate an account that a connecting client is waiting for."""
         if is_public(account, KeyKind.ACCOUNT):
-            await self._activate(await self._collect_jwts([account], fetch=True))
+            await self._loader.load([account])
         if self._relay is not None:
             self._relay.lookup_done(account)
         else:
             self._channel.send(AccountLookupDone(account=account))
 
-    async def _synchronize(self, accounts: Sequence[str]) -> None:
-        """Update a separately started role that has loaded `accounts`."""
-        for start in range(0, len(accounts), DEPENDENCIES_MAX // 2):
-            await self._activate(await self._collect_jwts(accounts[start : start + DEPENDENCIES_MAX // 2], fetch=True))
-        directory = self._options.operators.directory
-        # Only a full resolver can conclude that a missing account was deleted.
-        is_full = directory is not None and not directory.is_cache
-        deleted = [account for account in accounts if is_full and not self._store.find(account)]
-        if error := await self._activator.synchronize(deleted):
-            self._log.error(f"Failed to send account JWTs to the other roles: {error}")
-
-    async def _collect_jwts(self, accounts: Iterable[str], *, fetch: bool) -> dict[str, str]:
-        """Collect the JWTs of `accounts` and their transitive imports, skipping active, unexpired ones.
-
-        With `fetch`, request missing or expired JWTs from peers or the resolver URL.
-        """
-        jwts: dict[str, str] = {}
-        seen: set[str] = set()
-        pending = [*accounts]
-        while pending and len(seen) < DEPENDENCIES_MAX:
-            account = pending.pop()
-            if account in seen:
-                continue
-            seen.add(account)
-            token = self._store.find(account)
-            is_expired = time.time() > summarize_account(token).expires_s
-            if account in self._activator.accounts and not is_expired:
-                continue
-            if fetch and (not token or is_expired):
-                token = await (self._url_lookups or self._peer_lookups).find(account, timeout_s=self._timeout_s)
-                if token and (error := self._handler.store_jwt(token, expected_account=account).error):
-                    self._log.warn(f"Rejected fetched JWT for account {account}: {error}")
-                    continue
-            if token:
-                jwts[account] = token
-                pending += summarize_account(token).imports_from
-        return jwts
-
-    async def _activate(self, tokens: Mapping[str, str]) -> str:
-        if not tokens:
-            return ""
-        error = await self._activator.activate(tokens)
-        if error:
-            self._log.error(f"Account JWTs were stored but could not be activated: {error}")
-            return f"stored but not activated: {error}"
-        return ""
-
-    async def _apply_changes(self, changes: Mapping[str, str]) -> str:
-        """Activate changes to accounts that are active, required or JetStream-enabled. Return any error message."""
-        needed = self._activator.accounts | self._activator.missing
-        relevant = {
-            name: token for name, token in changes.items() if name in needed or summarize_account(token).has_streams
-        }
-        imported = [name for token in relevant.values() for name in summarize_account(token).imports_from]
-        return await self._activate(await self._collect_jwts(imported, fetch=False) | relevant)
+    def _on_sync(self, accounts: Sequence[str]) -> None:
+        # With the memory resolver, the other role may have read a more recent configuration than this one.
+        if self._options.operators.has_dynamic_resolver:
+            self._nursery.start_soon(self._loader.synchronize, accounts)
 
     # Requests.
 
@@ -269,7 +242,7 @@ class Resolver:
         changes: dict[str, str] = {}
         for _, outcome in outcomes:
             changes |= outcome.changes
-        error = await self._apply_changes(changes)
+        error = await self._loader.apply(changes)
         for reply, outcome in outcomes:
             if reply:
                 response = ClaimsResult(account=outcome.account, error=error) if error and outcome.changes else outcome
@@ -282,12 +255,12 @@ class Resolver:
         subject, body = message.subject, message.body
         match subject.split("."):
             case [_, _, "CLAIMS", "UPDATE"]:
-                return self._handler.update(_decode(body))
+                return self._handler.update(decode_jwt(body))
             case [_, _, "CLAIMS", "DELETE"]:
-                return self._handler.delete(_decode(body))
+                return self._delete(decode_jwt(body))
             case [*_, account, "CLAIMS", "UPDATE"]:
                 # nats-server reads headers as a part of the JWT here.
-                return self._handler.update(_decode(message.headers + body), expected_account=account)
+                return self._handler.update(decode_jwt(message.headers + body), expected_account=account)
             case [*_, account, "CLAIMS", "LOOKUP"]:
                 self._respond(message, self._handler.lookup(account))
             case [_, _, "CLAIMS", "LIST"]:
@@ -298,6 +271,12 @@ class Resolver:
             case _:
                 return self._on_pack_response(message)
         return None
+
+    def _delete(self, request: str) -> ClaimsResult:
+        result, directory = self._handler.delete(request), self._options.operators.directory
+        for account in result.changes.keys() & (() if directory is None else directory.preloaded):
+            self._log.warn(f"Deleted account {account} is in resolver_preload and will return on reload or restart")
+        return result
 
     def _respond(self, message: Message, body: bytes | None) -> None:
         if message.reply and body is not None:
@@ -336,15 +315,11 @@ class Resolver:
             return None
         self._pack_received.set()
         self._pack_deadline = trio.current_time() + self._timeout_s
-        return ClaimsResult(changes=self._handler.merge(_decode(message.body))) if message.body else None
+        return ClaimsResult(changes=self._handler.merge(decode_jwt(message.body))) if message.body else None
 
 
-def _create_url_lookups(operators: OperatorOptions, log: Logger) -> UrlLookups:
+def _create_url_lookups(operators: OperatorOptions) -> UrlLookups:
     """Create the URL resolver's client. Raise OSError or ValueError for invalid certificates."""
     from services.resolver.url_lookups import UrlLookups  # Lazy import of the HTTP client.
 
-    return UrlLookups(operators.url, operators.url_tls, log)
-
-
-def _decode(body: bytes) -> str:
-    return body.decode(errors="replace")
+    return UrlLookups(operators.url, operators.url_tls)

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Callable, Mapping
+from functools import reduce
+from operator import xor
 from typing import Final
 
 from services.shared.config.options.operators import ResolverDirectory
-from services.shared.files.jwt_store import delete_jwt_file, read_jwt_files, write_jwt_file
+from services.shared.files.jwt_store import delete_jwt_file, read_deleted_jwt, read_jwt_files, write_jwt_file
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import decode_unverified, get_claim
 
 DIGEST_BYTES: Final = 32
 SECOND_NS: Final = 1_000_000_000
@@ -20,7 +25,7 @@ class StoreFullError(Exception):
 class ClaimsStore:
     """JWTs by account, written through to the directory if there is one."""
 
-    __slots__ = ("_clock_s", "_directory", "_last_used_s", "_tokens")
+    __slots__ = ("_clock_s", "_digest", "_directory", "_expires_s", "_last_used_s", "_tokens")
 
     def __init__(self, directory: ResolverDirectory | None, clock_s: Callable[[], float] = lambda: 0.0) -> None:
         """Load the directory; may raise OSError. `clock_s` is the clock for cache TTLs."""
@@ -28,12 +33,21 @@ class ClaimsStore:
         self._clock_s = clock_s
         self._last_used_s: dict[str, float] = {}
         self._tokens: dict[str, str] = {}
+        self._expires_s: dict[str, float] = {}
+        self._digest = 0
         self.reload()
 
     def reload(self) -> None:
         """Reread the directory to pick up external changes. May raise OSError."""
         if self._directory is not None:
             self._tokens = read_jwt_files(self._directory.path)
+            self._expires_s.clear()
+            self._digest = reduce(xor, map(_hash, self._tokens.values()), 0)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the store is meant to hold every account."""
+        return self._directory is not None and not self._directory.is_cache
 
     @property
     def tokens(self) -> Mapping[str, str]:
@@ -47,6 +61,16 @@ class ClaimsStore:
             self._touch(account)
         return token
 
+    def find_deleted(self, account: str) -> str:
+        """Return the JWT of a soft-deleted account, or an empty string. May raise OSError."""
+        return "" if self._directory is None else read_deleted_jwt(self._directory.path, account)
+
+    def unexpired(self, *, now_s: int) -> list[str]:
+        """Return the accounts whose JWT has not expired. Signatures are checked where a JWT is used."""
+        for account in self._tokens.keys() - self._expires_s.keys():
+            self._expires_s[account] = _read_expiry_s(self._tokens[account])
+        return [account for account in self._tokens if self._expires_s[account] >= now_s]
+
     def put(self, account: str, token: str, *, is_preloaded: bool = False) -> bool:
         """Store a JWT and return whether it changed. May raise StoreFullError or OSError."""
         if self._tokens.get(account) == token:
@@ -56,7 +80,9 @@ class ClaimsStore:
             if directory.limit and not is_preloaded and account not in self._tokens:
                 self._ensure_capacity(directory)
             write_jwt_file(directory.path, account, token)
+        self._forget(account)
         self._tokens[account] = token
+        self._digest ^= _hash(token)
         self._touch(account)
         return True
 
@@ -89,13 +115,27 @@ class ClaimsStore:
         if self._directory is not None:
             hard_delete = self._directory.deletes_files or self._directory.is_cache
             delete_jwt_file(self._directory.path, account, hard_delete=hard_delete)
-        del self._tokens[account]
-        self._last_used_s.pop(account, None)
+        self._forget(account)
         return True
+
+    def _forget(self, account: str) -> None:
+        if account in self._tokens:
+            self._digest ^= _hash(self._tokens.pop(account))
+        self._expires_s.pop(account, None)
+        self._last_used_s.pop(account, None)
 
     def digest(self) -> bytes:
         """Return an order-independent hash of all JWTs, for comparison between servers."""
-        digest = 0
-        for token in self._tokens.values():
-            digest ^= int.from_bytes(hashlib.sha256(token.encode()).digest())
-        return digest.to_bytes(DIGEST_BYTES)
+        return self._digest.to_bytes(DIGEST_BYTES)
+
+
+def _hash(token: str) -> int:
+    return int.from_bytes(hashlib.sha256(token.encode()).digest())
+
+
+def _read_expiry_s(token: str) -> float:
+    """Return a JWT's expiry time. A malformed one counts as expired."""
+    try:
+        return get_claim(decode_unverified(token), "exp", int) or math.inf
+    except (ClaimsError, IndexError):
+        return 0

@@ -3,64 +3,78 @@
 from __future__ import annotations
 
 import ssl
+from contextlib import aclosing
 from typing import Final
 
 import httpx
+import trio
 
+from services.resolver.lookups import FetchError
 from services.shared.config.options.tls import TlsOptions
-from services.shared.telemetry.log import Logger
+from services.shared.files.jwt_store import decode_jwt
 from services.shared.wire.quote import quote
 
 CONNECTIONS_MAX: Final = 100
 IDLE_CONNECTIONS: Final = 10
 IDLE_S: Final = 30.0
 BODY_BYTES_MAX: Final = 1 << 20
+REDIRECTS_MAX: Final = 10
 
 
 class UrlLookups:
     """Fetches each JWT from `<url>/<account public key>`."""
 
-    def __init__(self, url: str, tls: TlsOptions | None, log: Logger) -> None:
+    def __init__(self, url: str, tls: TlsOptions | None) -> None:
         """Raise OSError or ValueError if the certificate files cannot be loaded."""
         address = httpx.URL(url if url.endswith("/") else f"{url}/")
         self._base = str(address.copy_with(userinfo=b""))  # keep credentials out of error messages
-        self._log = log
         limits = httpx.Limits(
             max_connections=CONNECTIONS_MAX, max_keepalive_connections=IDLE_CONNECTIONS, keepalive_expiry=IDLE_S
         )
         verify = True if tls is None else _context(tls)
-        auth = httpx.BasicAuth(address.username, address.password) if address.userinfo else None
-        self._client = httpx.AsyncClient(auth=auth, limits=limits, verify=verify, trust_env=False)
+        self._auth = httpx.BasicAuth(address.username, address.password) if address.userinfo else None
+        self._client = httpx.AsyncClient(limits=limits, timeout=None, verify=verify, trust_env=False)
 
     async def close(self) -> None:
         """Close the connection pool."""
         await self._client.aclose()
 
-    async def probe(self, *, timeout_s: float) -> str:
-        """Check that the server responds. Return an error message, or an empty string on success."""
-        _, error = await self._fetch(self._base, timeout_s)
-        return error
+    async def probe(self, *, timeout_s: float) -> None:
+        """Check that the server responds. Raise FetchError if it does not."""
+        await self.find("", timeout_s=timeout_s)
 
     async def find(self, account: str, *, timeout_s: float) -> str:
-        """Return an account's JWT, or an empty string if the fetch fails."""
-        token, error = await self._fetch(self._base + account, timeout_s)
-        if error:
-            self._log.warn(f"Account fetch failed: {error}")
-        return token
-
-    async def _fetch(self, address: str, timeout_s: float) -> tuple[str, str]:
+        """Return an account's JWT. Raise FetchError. The timeout includes any redirects."""
+        address = self._base + account
         try:
-            async with self._client.stream("GET", address, timeout=timeout_s) as response:
-                if response.status_code != httpx.codes.OK:
-                    return "", f"could not fetch <{quote(address)}>: {response.status_code} {response.reason_phrase}"
-                body = b""
-                async for part in response.aiter_bytes():
-                    body += part
-                    if len(body) > BODY_BYTES_MAX:
-                        return "", f"could not fetch <{quote(address)}>: more than {BODY_BYTES_MAX} bytes"
-                return body.decode(errors="replace"), ""
-        except httpx.HTTPError as error:
-            return "", f"could not fetch <{quote(address)}>: {error or type(error).__name__}"
+            with trio.move_on_after(timeout_s):
+                return decode_jwt(await self._get(address))
+            reason = f"no response within {timeout_s:g}s"
+        except (FetchError, httpx.HTTPError, httpx.InvalidURL, OSError, OverflowError, ValueError) as error:
+            reason = str(error) or type(error).__name__
+        raise FetchError(f"could not fetch <{quote(address)}>: {reason}")
+
+    async def _get(self, address: str) -> bytes:
+        # httpx can follow redirects itself, but then reads their bodies without a limit.
+        request, auth = self._client.build_request("GET", address), self._auth
+        for _ in range(REDIRECTS_MAX):
+            async with aclosing(await self._client.send(request, auth=auth, stream=True)) as response:
+                if response.next_request is None:
+                    return await _read_body(response)
+                # `next_request` keeps the credentials only if it goes to the same server.
+                request, auth = response.next_request, None
+        raise FetchError(f"stopped after {REDIRECTS_MAX} redirects")
+
+
+async def _read_body(response: httpx.Response) -> bytes:
+    if response.status_code != httpx.codes.OK:
+        raise FetchError(f"{response.status_code} {response.reason_phrase}")
+    body = b""
+    async for part in response.aiter_bytes():
+        body += part
+        if len(body) > BODY_BYTES_MAX:
+            raise FetchError(f"more than {BODY_BYTES_MAX} bytes")
+    return body
 
 
 def _context(tls: TlsOptions) -> ssl.SSLContext:

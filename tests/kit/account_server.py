@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -19,6 +20,10 @@ class AccountServer:
         self.url = f"http://127.0.0.1:{port}{PATH}"
         self.requested_paths: list[str] = []
         self._pages = {PATH: "ready"}
+        self.redirects: dict[str, str] = {}
+        """The `Location` to answer a path with."""
+        self.authorizations: list[str] = []
+        """The `Authorization` header of each request, or an empty string."""
 
     def put(self, account: Issuer, jwt: str) -> None:
         """Set the JWT served for an account."""
@@ -32,13 +37,17 @@ class AccountServer:
                 received += data
                 while b"\r\n\r\n" in received:
                     request, _, received = received.partition(b"\r\n\r\n")
+                    authorization = re.search(r"(?im)^authorization: (.*?)\r?$", request.decode())
+                    self.authorizations.append(authorization[1] if authorization else "")
                     await stream.send_all(self._respond(request.decode().split(" ")[1]))
 
     def _respond(self, path: str) -> bytes:
         self.requested_paths.append(path)
+        if path in self.redirects:
+            return f"HTTP/1.1 302 Found\r\nLocation: {self.redirects[path]}\r\nContent-Length: 0\r\n\r\n".encode()
         page = self._pages.get(path)
         status, body = ("404 Not Found", "") if page is None else ("200 OK", page)
-        return f"HTTP/1.1 {status}\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+        return f"HTTP/1.1 {status}\r\nContent-Length: {len(body.encode())}\r\n\r\n{body}".encode()
 
 
 @asynccontextmanager

@@ -6,6 +6,7 @@ import os
 from typing import Final
 
 from services.shared.files.atomic_write import fsync_directory, write_atomically
+from services.shared.files.text import TextEncodingError, decode_text
 from services.shared.identity.nkeys import KeyKind, is_public
 
 _SUFFIX: Final = ".jwt"
@@ -22,9 +23,34 @@ def read_jwt_files(directory: str) -> dict[str, str]:
     for name in names:
         account = name.removesuffix(_SUFFIX)
         if account != name and is_public(account, KeyKind.ACCOUNT):
-            with open(os.path.join(directory, name), encoding="utf-8", errors="replace") as file:
-                tokens[account] = file.read()
+            tokens[account] = _read(os.path.join(directory, name))
     return tokens
+
+
+def read_deleted_jwt(directory: str, account: str) -> str:
+    """Return the JWT that a soft delete left behind, or an empty string. May raise OSError."""
+    try:
+        return _read(os.path.join(directory, account + _SUFFIX + _DELETED))
+    except FileNotFoundError:
+        return ""
+
+
+def _read(path: str) -> str:
+    with open(path, "rb") as file:
+        return decode_jwt(file.read())
+
+
+def decode_jwt(raw: bytes) -> str:
+    """Return the JWT in a file or message, without byte order mark, white space, and BEGIN and END lines.
+
+    Content that is not text is passed on, to fail validation.
+    """
+    try:
+        text = decode_text(raw)
+    except TextEncodingError:
+        return raw.decode(errors="replace")
+    lines = (line.strip() for line in text.splitlines())
+    return "".join(line for line in lines if not (line.startswith("---") and " " in line))
 
 
 def write_jwt_file(directory: str, account: str, token: str) -> None:

@@ -95,3 +95,14 @@ async def test_cache_expiry_keeps_connections_open(kinds: Kinds) -> None:
         await eventually(lambda: not has_file(servers.cache, account), what="the cached JWT to be evicted")
         await client.ping_pong()
         await connect_as(stack, servers.cache, account)
+
+
+@pairs
+async def test_system_account_is_fetched_once_a_server_has_it(kinds: Kinds) -> None:
+    bare = FULL_RESOLVER[: FULL_RESOLVER.index("resolver_preload")].replace("type: full", "type: cache")
+    async with running_server(kinds[1], config=cluster_config() + bare) as cache:
+        await eventually(lambda: "Using bootstrapping system account" in cache.log_text(), what="the placeholder")
+        assert "Managing some jwt in exclusive directory" in cache.log_text()
+        async with running_server(kinds[0], config=cluster_config(routes=(cache.port("cluster"),)) + FULL_RESOLVER):
+            await eventually(lambda: "System account fetched and updated" in cache.log_text(), what="the fetch")
+            assert has_file(cache, SYSTEM)

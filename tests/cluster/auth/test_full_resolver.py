@@ -139,4 +139,29 @@ async def test_untrusted_jwt_does_not_replace_account(tmp_path: Path) -> None:
     for target in (account, SYSTEM):
         (tmp_path / "jwt" / f"{target.public}.jwt").write_text(account_jwt(target, untrusted))
     async with running_server(ServerKind.NATSFLEET, config=config) as server:
-        assert await can_connect(server, SYSTEM)
+        assert await can_connect(server, SYSTEM) and not await can_connect(server, account)
+        message = f"The stored JWT of account {account.public} can't be used"
+        await eventually(lambda: message in server.log_text(), what="the reason in the log")
+
+
+@pairs
+async def test_unknown_account_is_rejected_before_the_timeout(kinds: Kinds) -> None:
+    config = full_resolver_config(OPERATOR, SYSTEM, more='timeout: "1h"') + "authorization { timeout: 60 }"
+    async with clustered_pair(kinds, config=config) as servers, raw_client(servers[0]) as client:
+        system = await JetStreamClient(await connect_as(client, SYSTEM)).open()
+
+        async def know_each_other() -> bool:
+            responses = await request_all_json(system, "$SYS.REQ.SERVER.PING", within_s=0.5)
+            resolvers = await request_all_json(system, "$SYS.REQ.CLAIMS.LIST", within_s=0.5)
+            return len(resolvers) == 2 and [response["statsz"].get("active_servers") for response in responses] == [
+                2,
+                2,
+            ]
+
+        await eventually(know_each_other, what="responses from both servers")
+        account = Issuer("account")
+        async with raw_client(servers[0]) as unknown:
+            await unknown.send_connect(jwt=user_jwt(USER, account), sig=USER.sign(unknown.info["nonce"]))
+            await unknown.expect_err_and_close("Authorization Violation")
+        message = "Account fetch failed: account jwt not found"
+        await eventually(lambda: message in servers[0].log_text(), what="the reason in the log")

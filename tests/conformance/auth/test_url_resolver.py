@@ -130,3 +130,33 @@ async def test_preload_is_rejected(server_kind: ServerKind, web: AccountServer) 
         server_kind, config=config(web) + resolver_preload_config({SYSTEM: account_jwt(SYSTEM, OPERATOR)})
     )
     assert code == 1 and "resolver preloads only available for writeable resolver types MEM/DIR/CACHE_DIR" in log
+
+
+async def test_redirects_are_followed_up_to_a_limit(server_kind: ServerKind, dial: Dial, web: AccountServer) -> None:
+    looping = Issuer("account")
+    async with account_server() as other, running_server(server_kind, config=config(web)) as server:
+        other.put(APP, account_jwt(APP, OPERATOR))
+        web.redirects = {PATH + APP.public: "/moved", "/moved": other.url + APP.public}
+        await connect_as(server, dial, APP)
+
+        web.redirects = {PATH + looping.public: "/loop", "/loop": "/loop"}
+        client: RawClient = await dial(server)
+        await client.send_connect(jwt=user_jwt(USER, looping), sig=USER.sign(client.info["nonce"]))
+        await client.expect_err_and_close("Authorization Violation")
+        assert web.requested_paths.count("/loop") == 9
+        await eventually(lambda: "stopped after 10 redirects" in server.log_text(), what="the reason in the log")
+
+
+async def test_password_is_not_sent_to_another_server(dial: Dial, web: AccountServer) -> None:
+    with_password = config(web).replace("http://", "http://name:secret@")
+    async with account_server() as other, running_server(ServerKind.NATSFLEET, config=with_password) as server:
+        other.put(APP, account_jwt(APP, OPERATOR))
+        web.redirects = {PATH + APP.public: "/moved", "/moved": other.url + APP.public}
+        await connect_as(server, dial, APP)
+        assert set(web.authorizations) == {"Basic bmFtZTpzZWNyZXQ="} and other.authorizations == [""]
+
+
+async def test_fetched_jwt_may_have_a_byte_order_mark(dial: Dial, web: AccountServer) -> None:
+    async with running_server(ServerKind.NATSFLEET, config=config(web)) as server:
+        web.put(APP, f"\ufeff{account_jwt(APP, OPERATOR)} \r\n")
+        await connect_as(server, dial, APP)

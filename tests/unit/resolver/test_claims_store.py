@@ -25,6 +25,18 @@ def test_full_store_rejects_new_accounts(tmp_path: Path) -> None:
     assert files(tmp_path) == {ONE}
 
 
+def test_digest_and_listing_follow_changes(tmp_path: Path) -> None:
+    directory, operator = ResolverDirectory(path=str(tmp_path)), Issuer("operator")
+    store = ClaimsStore(directory)
+    for account, expires_s in ((ONE, 0), (TWO, 20), (THREE, 0)):
+        store.put(account, operator.issue(account, {}, exp=expires_s))
+    assert store.unexpired(now_s=20) == [ONE, TWO, THREE]
+    store.put(ONE, operator.issue(ONE, {}, exp=10))
+    store.remove(THREE)
+    assert (store.unexpired(now_s=20), store.unexpired(now_s=21)) == ([TWO], [])
+    assert store.digest() == ClaimsStore(directory).digest() != bytes(32)
+
+
 def test_full_cache_evicts_least_recently_used(tmp_path: Path) -> None:
     store = ClaimsStore(ResolverDirectory(path=str(tmp_path), limit=2, is_cache=True))
     store.put(ONE, "one")
