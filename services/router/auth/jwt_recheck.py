@@ -4,8 +4,9 @@
 - Permissions or limits changed: update them in place.
 - User revoked: `User Authentication Revoked`.
 - JWT expired: `User Authentication Expired` or `Account Authentication Expired`.
+- Account deleted from the resolver: `Account Authentication Expired`.
 - Signing key removed or its scope changed: close without -ERR.
-- Anything else, such as a removed account: `Authorization Violation`.
+- Anything else, such as an account removed from the configuration: `Authorization Violation`.
 """
 
 from __future__ import annotations
@@ -50,6 +51,9 @@ def recheck_jwt_user(session: JwtSession, *, before: AuthDirectory, after: AuthD
     if proxy and proxy not in after.trusted_proxies:
         return _violation(identity, CloseReason.PROXY_NOT_TRUSTED)
     old_account, new_account = before.accounts.get(name), after.accounts.get(name)
+    if new_account is None and after.has_resolver:
+        text = errors.ACCOUNT_AUTHENTICATION_EXPIRED
+        return Close(err_text=text, close_reason=errors.CLOSES[text], debug_text="the account was deleted")
     if new_account is None:
         return _violation(identity)
     if old_account == new_account and _server_limits(before) == _server_limits(after):

@@ -19,6 +19,7 @@ from services.router.websocket.urls import info_endpoint
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
 from services.shared.config.options.node import Options
+from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.rules import Mappings, compile_mappings
 from services.shared.net.listeners import WILDCARDS
 from services.shared.process.role_plan import LEAF_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
@@ -150,11 +151,7 @@ def enabled_cluster(options: Options) -> ClusterOptions | None:
 def may_have_peers(options: Options) -> bool:
     """Return whether there may be server connections or role links, which refer to accounts by name."""
     blocks = (enabled_cluster(options), enabled_gateway(options), options.leafnodes, options.jetstream)
-    return (
-        any(block is not None for block in blocks)
-        or options.fleet.routers > 1
-        or options.operators.has_dynamic_resolver
-    )
+    return any(block is not None for block in blocks) or options.fleet.routers > 1 or needs_resolver_role(options)
 
 
 def enabled_gateway(options: Options) -> GatewayOptions | None:
