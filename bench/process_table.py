@@ -76,3 +76,9 @@ def cpu_seconds(pids: Iterable[int]) -> float:
     table = read_all()
     ticks = sum(table[pid].cpu_ticks for pid in pids if pid in table)
     return ticks / os.sysconf("SC_CLK_TCK")
+
+
+def proportional_bytes(pids: Iterable[int]) -> int:
+    """Return the total proportional set size (PSS) of the processes, which counts a page that they share once."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines())
+    return 1024 * sum(int(line.split()[1]) for line in lines if line.startswith("Pss:"))

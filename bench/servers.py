@@ -61,7 +61,13 @@ class Server:
     """One running server; use as a context manager, so that it never outlives the benchmark."""
 
     def __init__(
-        self, launch: LaunchSpec, transport: Transport, *, node: Node | None = None, storage: StorageSpec | None = None
+        self,
+        launch: LaunchSpec,
+        transport: Transport,
+        *,
+        node: Node | None = None,
+        storage: StorageSpec | None = None,
+        config: str = "",
     ) -> None:
         port = free_port()
         self.load_port = port if transport != "ws" else free_port()
@@ -70,7 +76,7 @@ class Server:
         self._log = launch.directory / f"{self._name}.log"
         extra_flags = (
             *self._flags(transport),
-            *self._config_flags(transport, node, storage),
+            *self._config_flags(transport, config + (node.config if node else ""), storage),
             *(node.flags if node else ()),
         )
         arguments = [*launch.command, "-a", HOST, "-p", str(port), *extra_flags]
@@ -141,8 +147,7 @@ class Server:
             return ("--tls", "--tlscert", str(files.certificate), "--tlskey", str(files.key))
         return ()
 
-    def _config_flags(self, transport: Transport, node: Node | None, storage: StorageSpec | None) -> Sequence[str]:
-        text = node.config if node else ""
+    def _config_flags(self, transport: Transport, text: str, storage: StorageSpec | None) -> Sequence[str]:
         if storage:
             text += storage.config(self._name)
         if transport == "ws":

@@ -9,6 +9,7 @@ use crate::connection::{Endpoints, Target, Transport};
 use crate::failure::{Failure, Result};
 use crate::scenario::deliver::{ConsumerType, DeliverPlan};
 use crate::scenario::flow::FlowPlan;
+use crate::scenario::reconnect::ReconnectPlan;
 use crate::scenario::request::RequestPlan;
 use crate::scenario::store::{StopAfter, StorePlan};
 use crate::scenario::streams::StreamPlan;
@@ -26,6 +27,7 @@ kinds
   deliver   --way pull|push [--messages 100000] [STREAM]
   idle      [--connections 5000]
   storm
+  reconnect --users FILE [--at-once 5000] [--stay true]     one client per line of JWT and hexadecimal seed; needs tls
   interest  [--subscriptions 100000]    needs --far-addr
   sink      [--port 0] [--size 128] [--seconds 600]    trivial server for measuring the generator's limit
 
@@ -88,6 +90,8 @@ pub enum Load {
         /// Length of the run.
         duration: Duration,
     },
+    /// Simultaneous logins with TLS and user JWTs.
+    Reconnect(ReconnectPlan),
     /// Interest propagation between two servers.
     Interest {
         /// Number of subscriptions.
@@ -157,6 +161,11 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
         }),
         "idle" => Load::Idle { connections: options.positive("connections", 5000)? },
         "interest" => Load::Interest { subscriptions: options.positive("subscriptions", 100_000)? },
+        "reconnect" => Load::Reconnect(ReconnectPlan {
+            users: options.take("users").ok_or_else(|| usage("--users is missing"))?.into(),
+            at_once: options.positive("at-once", 5000)?,
+            stay: options.flag("stay", true)?,
+        }),
         "storm" => Load::Storm { duration: options.seconds("seconds", 1.0)? },
         other => return Err(usage(&format!("unknown kind {other:?}"))),
     };
@@ -168,7 +177,7 @@ fn parse_endpoints(options: &mut Options, load: &Load) -> Result<Endpoints> {
     let far = match load {
         Load::Flow(_) | Load::Request(_) | Load::Deliver(_) => options.address("far-addr")?.unwrap_or(address),
         Load::Interest { .. } => options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?,
-        Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } => address,
+        Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } | Load::Reconnect(_) => address,
     };
     let transport = parse_transport(options)?;
     Ok(Endpoints { near: Target { address, transport: transport.clone() }, far: Target { address: far, transport } })
@@ -213,6 +222,13 @@ impl Options {
             return Ok(default);
         };
         text.parse().map_err(|_| usage(&format!("--{name} {text:?}: expected a whole number in range")))
+    }
+
+    fn flag(&mut self, name: &str, default: bool) -> Result<bool> {
+        let Some(text) = self.take(name) else {
+            return Ok(default);
+        };
+        text.parse().map_err(|_| usage(&format!("--{name} {text:?}: expected true or false")))
     }
 
     fn address(&mut self, name: &str) -> Result<Option<SocketAddr>> {

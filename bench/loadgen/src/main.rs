@@ -1,8 +1,8 @@
 //! The benchmark's load generator. It runs one load and prints one JSON object.
 //!
 //! It must be cheap enough that the server is the bottleneck. One thread publishes and receives, output is rendered
-//! once, input is counted by stride, and nothing is allocated per message. It does not emulate a client library,
-//! reconnect or tolerate message loss.
+//! once, input is counted by stride, and nothing is allocated per message. It does not emulate a client library
+//! or tolerate message loss.
 
 mod args;
 mod burst;
@@ -14,6 +14,7 @@ mod messages;
 mod process;
 mod report;
 mod scenario;
+mod socket;
 mod tls;
 mod wire;
 mod ws;
@@ -23,7 +24,7 @@ use std::process::ExitCode;
 use args::{Command, Load};
 use failure::{Failure, Result};
 use report::Report;
-use scenario::{connections, deliver, flow, interest, request, sink, store};
+use scenario::{connections, deliver, flow, interest, reconnect, request, sink, store};
 
 fn main() -> ExitCode {
     match args::parse(std::env::args().skip(1)).and_then(execute) {
@@ -60,6 +61,7 @@ fn execute(command: Command) -> Result<String> {
         Load::Deliver(plan) => deliver::run(&endpoints, &plan, &pids)?,
         Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
         Load::Storm { duration } => connections::storm(&endpoints.near, duration, &pids)?,
+        Load::Reconnect(plan) => reconnect::run(&endpoints.near, &plan, &pids)?,
         Load::Interest { subscriptions } => interest::run(&endpoints, subscriptions, &pids)?,
     };
     Ok(format!("{}\n", report.to_json()))

@@ -38,6 +38,19 @@ pub fn resident_bytes(pids: &[u32]) -> Result<u64> {
     Ok(pages * page as u64)
 }
 
+/// Returns the total proportional set size (PSS) of the processes, which counts a page that they share once.
+pub fn proportional_bytes(pids: &[u32]) -> Result<u64> {
+    let mut kibibytes = 0;
+    for pid in pids {
+        let path = format!("/proc/{pid}/smaps_rollup");
+        let text = fs::read_to_string(&path).map_err(Failure::io("reading memory of the server"))?;
+        let size = text.lines().find_map(|line| line.strip_prefix("Pss:")?.trim().strip_suffix(" kB")?.parse().ok());
+        let size: u64 = size.ok_or_else(|| Failure::Protocol(format!("{path} holds no Pss")))?;
+        kibibytes += size;
+    }
+    Ok(kibibytes * 1024)
+}
+
 /// CPU seconds that the generator itself has used so far.
 pub fn own_cpu_seconds() -> f64 {
     // SAFETY: an all-zero rusage is a valid value of this plain C structure, and getrusage only fills it.

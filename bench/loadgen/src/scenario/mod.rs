@@ -6,6 +6,7 @@ pub mod flow;
 pub mod interest;
 pub mod probe;
 pub mod publisher;
+pub mod reconnect;
 pub mod request;
 pub mod sink;
 pub mod store;

@@ -1,0 +1,164 @@
+"""Measures memory with thousands of accounts, and how fast thousands of clients reconnect with TLS and JWTs.
+
+    python -m bench.many_accounts [--accounts 10000] [--clients 5000] [--rounds 3] [--imports] [--server ours|theirs]
+
+Each round runs these steps on one server and then on the other:
+
+1. Start it with a full resolver whose directory holds all accounts.
+2. Load every account: its user logs in and leaves, 64 at a time.
+3. Connect all clients at once, each to a different account.
+4. Restart it and connect them again, so that each login has to load its account.
+
+Memory is the proportional set size (PSS), summed over all processes of a server.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import statistics
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from bench.certificate import write_certificate
+from bench.prerequisites import find_nats_server, load_generator, our_command
+from bench.process_table import cpu_seconds, proportional_bytes
+from bench.rounds import RoundFailedError, run_generator
+from bench.servers import LaunchSpec, Server, ServerFailedError
+from bench.tenants import issue_tenants
+
+MEBIBYTE = 1 << 20
+LOADING_AT_ONCE = 64
+_GENERATOR_SECONDS_MAX = 300.0
+# A server is idle once it uses no more than a clock tick of CPU time in one interval.
+_IDLE_INTERVAL_SECONDS = 0.5
+_IDLE_CPU_SECONDS = 0.011
+_IDLE_SECONDS_MAX = 20.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Figure:
+    """One measurement. The ratio is ours / theirs, or the inverse for a time that is compared as a rate."""
+
+    name: str
+    value: float
+    is_rate: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Load:
+    """The generator and its input files: a user of every account, and the clients that reconnect."""
+
+    generator: Path
+    ca: Path
+    all_users: Path
+    clients: Path
+    client_count: int
+
+    def log_in_to_every_account(self, server: Server) -> Iterator[Figure]:
+        result = self._run(server, "--users", str(self.all_users), "--at-once", str(LOADING_AT_ONCE), "--stay", "false")
+        yield Figure(name="loading all accounts: seconds", value=result["seconds"], is_rate=True)
+
+    def reconnect(self, server: Server, name: str) -> Iterator[Figure]:
+        result = self._run(server, "--users", str(self.clients), "--at-once", str(self.client_count))
+        yield Figure(name=f"{name}: seconds until all are connected", value=result["seconds"], is_rate=True)
+        yield Figure(name=f"{name}: seconds until half are connected", value=result["median_seconds"], is_rate=True)
+        yield Figure(name=f"{name}: failed attempts", value=result["retries"])
+        yield Figure(name=f"{name}: server CPU seconds", value=result["server_cpu_s"])
+        yield Figure(name=f"{name}: generator CPU seconds", value=result["generator_cpu_s"])
+        yield Figure(name=f"{name}: other processes' CPU seconds", value=result["others_cpu_s"])
+        yield Figure(name=f"{name}: MiB with the clients connected", value=result["pss_connected"] / MEBIBYTE)
+
+    def _run(self, server: Server, *arguments: str) -> Mapping[str, float]:
+        command = [str(self.generator), "reconnect", *arguments, "--addr", server.address]
+        command += ["--transport", "tls", "--ca", str(self.ca), "--server-pids", ",".join(map(str, server.processes()))]
+        try:
+            return run_generator(command, _GENERATOR_SECONDS_MAX)
+        except RoundFailedError as error:
+            raise server.failure(str(error)) from None
+
+
+def measure_round(launch: LaunchSpec, config: str, load: Load) -> Iterator[Figure]:
+    with Server(launch, "tls", config=config) as server:
+        yield Figure(name="start: seconds until INFO", value=server.startup_seconds, is_rate=True)
+        wait_idle(server)
+        yield Figure(name="start: MiB", value=proportional_bytes(server.processes()) / MEBIBYTE)
+        yield from load.log_in_to_every_account(server)
+        wait_idle(server)
+        yield Figure(name="all accounts loaded: MiB", value=proportional_bytes(server.processes()) / MEBIBYTE)
+        yield from load.reconnect(server, "accounts loaded")
+    with Server(launch, "tls", config=config) as server:
+        wait_idle(server)
+        yield from load.reconnect(server, "after a restart")
+
+
+def wait_idle(server: Server) -> None:
+    """Wait until the server has finished its background work."""
+    end, before = time.monotonic() + _IDLE_SECONDS_MAX, -1.0
+    while (now := cpu_seconds(server.processes())) - before > _IDLE_CPU_SECONDS:
+        if time.monotonic() > end:
+            raise server.failure(f"still busy after {_IDLE_SECONDS_MAX:.0f} s")
+        before = now
+        time.sleep(_IDLE_INTERVAL_SECONDS)
+
+
+def format_table(figures: Mapping[str, Sequence[Figure]]) -> Iterator[str]:
+    """Yield the median of each figure by server, and the ratio if both servers ran."""
+    yield f"{'':<52}" + "".join(f"{label:>10}" for label in figures) + ("     ratio" if len(figures) == 2 else "")
+    for name, figure in {figure.name: figure for side in figures.values() for figure in side}.items():
+        medians = [statistics.median(item.value for item in side if item.name == name) for side in figures.values()]
+        line = f"{name:<52}" + "".join(f"{median:>10.2f}" for median in medians)
+        if len(medians) == 2 and all(medians):
+            ours, theirs = medians
+            line += f"{theirs / ours:>9.2f}x as fast" if figure.is_rate else f"{ours / theirs:>9.2f}x"
+        yield line
+
+
+def run(options: argparse.Namespace, directory: Path) -> Mapping[str, Sequence[Figure]]:
+    """Run all rounds and return the figures by server."""
+    commands = {"ours": our_command(), "theirs": (str(find_nats_server()),)}
+    tenants, certificate = issue_tenants(options.accounts, imports=options.imports), write_certificate(directory)
+    load = Load(
+        generator=load_generator(),
+        ca=certificate.certificate,
+        all_users=tenants.write_users(directory / "all-users", options.accounts),
+        clients=tenants.write_users(directory / "clients", options.clients),
+        client_count=options.clients,
+    )
+    configs = {
+        label: tenants.write_resolver(directory / label) for label in commands if options.server in (None, label)
+    }
+    figures: dict[str, list[Figure]] = {label: [] for label in configs}
+    for _ in range(options.rounds):
+        for label, config in configs.items():
+            launch = LaunchSpec(label=label, command=commands[label], directory=directory, certificate=certificate)
+            figures[label] += measure_round(launch, config, load)
+    return figures
+
+
+def main() -> None:
+    """Run the benchmark and print the results."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--server", choices=["ours", "theirs"])
+    parser.add_argument("--accounts", type=int, default=10_000)
+    parser.add_argument("--clients", type=int, default=5_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--imports", action="store_true", help="every account imports a service from one exporter")
+    options = parser.parse_args()
+    if not 0 < options.clients <= options.accounts or options.rounds < 1:
+        parser.error("--clients must be between 1 and --accounts, and --rounds at least 1")
+    # Exit cleanly on SIGTERM, so that the servers are stopped too.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    with tempfile.TemporaryDirectory(prefix="natsfleet-bench-") as directory:
+        try:
+            print("\n".join(format_table(run(options, Path(directory)))))
+        except ServerFailedError as error:
+            sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main()
