@@ -26,6 +26,7 @@ from services.router.lifecycle.shutdown import close_clients
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
 from services.router.role_links.node_roles import NodeRoles
+from services.router.system.callout_requests import CalloutRequests
 from services.router.system.service import SystemService, Topology
 from services.shared.cluster.advertised import AdvertisedCluster, configured_cluster
 from services.shared.config.options.node import Options
@@ -82,7 +83,8 @@ class Router:
 
         self._config = config = LiveConfig(plan, core)
         self._lookup = AccountLookup(self._request_account, lambda: config.directory)
-        deferred_auth = DeferredAuth(nursery, self._lookup, on_done=lambda: self._system.flush())
+        self._callouts = CalloutRequests(plan.identity, core, config, self._lookup)
+        deferred_auth = DeferredAuth(nursery, self._lookup, self._callouts.decide, on_done=lambda: self._system.flush())
         self._cluster = ClusterService(plan, core, config, on_change=self._cluster_changed)
         self._leafnodes = LeafnodeLauncher(
             plan,
@@ -108,6 +110,7 @@ class Router:
 
         handler.set_defer_auth(deferred_auth.start)
         handler.wall_ns = time.time_ns
+        handler.on_auth_error = self._system.on_auth_error
         handler.on_authorized = self._system.on_authorized
         self._client_setup.on_handshake_failed = self._system.on_handshake_failed
 
@@ -122,7 +125,7 @@ class Router:
         except ValueError as error:
             self._fail(str(error))
             return
-        if self._config.directory.operator_mode:
+        if self._config.directory.operator_mode or self._config.directory.callout is not None:
             self._start_jwt_expiry()
         self._start_role_links(self._system.start(nursery))
         if layers.gateways is not None:
@@ -267,6 +270,8 @@ class Router:
         broadcast_info(self._core.engine, self._core.connect_handler.config)
 
     def _on_message(self, event: Delivery) -> None:
+        if self._callouts.on_message(event):
+            return
         if self._roles.resolver is None or not self._roles.resolver.handle_event(event):
             self._system.on_message(event)
 

@@ -32,20 +32,24 @@ class AccountLookup:
 
     async def resolve(self, pending: AwaitAccount) -> AuthResult:
         """Wait for the lookup to finish, then authenticate again."""
-        if self._waiting >= WAITING_MAX:
-            return pending.on_failure
-        self._waiting += 1
-        try:
-            with trio.move_on_after(LOOKUP_TIMEOUT_S) as timeout:
-                await self._start_lookup(pending.account).wait()
-        finally:
-            self._waiting -= 1
-        if timeout.cancelled_caught:
-            self.complete(pending.account)
+        await self.wait_for(pending.account)
         result = authenticate(
             connect_options=pending.connect_options, context=pending.context, directory=self._directory()
         )
         return result.on_failure if isinstance(result, AwaitAccount) else result
+
+    async def wait_for(self, account: str) -> None:
+        """Wait until the resolver has looked up `account`, unless too many logins are waiting."""
+        if self._waiting >= WAITING_MAX:
+            return
+        self._waiting += 1
+        try:
+            with trio.move_on_after(LOOKUP_TIMEOUT_S) as timeout:
+                await self._start_lookup(account).wait()
+        finally:
+            self._waiting -= 1
+        if timeout.cancelled_caught:
+            self.complete(account)
 
     def complete(self, account: str) -> None:
         """Wake the waiters for `account`, whether or not it was found."""

@@ -26,7 +26,7 @@ from services.shared.wire.quote import quote
 if TYPE_CHECKING:
     from services.router.auth.jwt_validation import JwtCredentials
     from services.shared.config.options.accounts import AccountClaims, AccountOptions
-    from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
+    from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
     from services.shared.config.options.node import Options
     from services.shared.config.options.tls import TlsOptions
     from services.shared.config.options.websocket import WebsocketOptions
@@ -69,12 +69,14 @@ class UserKind(Enum):
     """The single user defined directly in an `authorization` or `websocket` block."""
     TOKEN = "token"
     JWT = "jwt"
+    CALLOUT = "callout"
+    """Admitted by an auth callout service."""
 
 
 class Account(Struct, frozen=True, kw_only=True):
     """An account that connections can bind to. A limit of -1 means unlimited.
 
-    `claims` holds the account JWT's claims in operator mode.
+    `claims` holds the account JWT's claims in operator mode. `has_callout` marks the account of an auth callout service.
     """
 
     name: str
@@ -83,6 +85,7 @@ class Account(Struct, frozen=True, kw_only=True):
     max_payload_bytes: int = UNLIMITED
     max_leafnodes: int = UNLIMITED
     is_system: bool = False
+    has_callout: bool = False
     claims: AccountClaims | None = None
 
     @property
@@ -158,6 +161,11 @@ class AuthDirectory(Struct, frozen=True, kw_only=True):
     operator_mode: bool = False
     has_resolver: bool = False
     pinned: frozenset[str] = frozenset()
+    default_sentinel: str = ""
+    callout: CalloutOptions | None = None
+    callout_timeout_ns: int = AUTH_TIMEOUT_NS
+
+    __repr__ = repr_without("default_sentinel")
 
     @property
     def auth_required(self) -> bool:
@@ -182,6 +190,8 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
     accounts = {account.name: account for account in _accounts(options, system=system)}
     if system is not None and system not in accounts:
         raise AuthConfigError("error resolving system account: account missing")
+    if (callout := options.authorization.callout) is not None and callout.account in accounts:
+        accounts[callout.account] = replace(accounts[callout.account], has_callout=True)
     mapped_types = frozenset(_mapped_types(options))
     configured = list(_configured_users(options, mapped_types=mapped_types))
     _validate_auth_options(options, configured)
@@ -204,6 +214,9 @@ def compile_directory(options: Options, *, synthetic_secret: str) -> AuthDirecto
         plaintext_passwords=_has_plaintext(options, configured),
         trusted_proxies=trusted_proxies,
         operator_mode=options.operators.enabled,
+        default_sentinel=options.default_sentinel,
+        callout=callout,
+        callout_timeout_ns=options.authorization.timeout_ns or _default_timeout_ns(options.tls),
         has_resolver=options.operators.has_dynamic_resolver,
         pinned=frozenset((*options.operators.pinned, system or "") if options.operators.pinned else ()),
     )
@@ -229,6 +242,7 @@ def _account(account: AccountOptions, *, is_system: bool) -> Account:
         max_payload_bytes=limits.max_payload_bytes,
         max_leafnodes=limits.max_leafnodes,
         is_system=is_system,
+        has_callout=account.claims is not None and account.claims.authorization is not None,
         claims=account.claims,
     )
 

@@ -115,6 +115,14 @@ class Reloader:
             if not isinstance(jwt_outcome, Close):
                 self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.username)
             return self._apply_outcome(view, metadata, jwt_outcome)
+        if metadata.user_kind is UserKind.CALLOUT:
+            from services.router.lifecycle.callout_clients import recheck_callout_client  # Lazy import: rarely used.
+
+            now_ns = self._connect_handler.wall_ns()
+            callout_outcome = recheck_callout_client(metadata, before=before, after=after, now_ns=now_ns)
+            if not isinstance(callout_outcome, Close):
+                self._update_client_info(view.cid, metadata, account=metadata.account, user=metadata.user)
+            return self._apply_outcome(view, metadata, callout_outcome)
         authorized = _restore_authorization(metadata, before)
         if authorized is None:
             self._engine.close(view.cid, CloseReason.CLIENT_CLOSED)
@@ -217,7 +225,7 @@ def _find_user(kind: UserKind, name: str, directory: AuthDirectory, listener: Li
             return directory.nkeys.get(name)
         case UserKind.SINGLE | UserKind.TOKEN:
             return directory.listeners[listener].single
-        case UserKind.JWT:
+        case UserKind.JWT | UserKind.CALLOUT:
             return None
         case _:
             assert_never(kind)

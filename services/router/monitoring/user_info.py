@@ -19,6 +19,8 @@ def user_info(metadata: ConnectionMetadata, directory: AuthDirectory) -> dict[st
     user = _user(metadata, directory)
     if user is not None and user.permissions is not None:
         result["permissions"] = _permissions(user.permissions)
+    if metadata.callout_permissions is not None:
+        result["permissions"] = _permissions(metadata.callout_permissions)
     return result
 
 

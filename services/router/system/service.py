@@ -29,8 +29,10 @@ from services.shared.engine.handover import Handover
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome
 from services.shared.process.role_plan import RolePlan
+from services.shared.system.events import AUTH_ERROR, Disconnection, EventClient, disconnect_event
 from services.shared.system.server_info import server_info
 from services.shared.wire.internal_subjects import JETSTREAM_STATS
+from services.shared.wire.json_text import encode_json
 
 if TYPE_CHECKING:
     from services.router.leafnodes.registry import LeafPeer
@@ -151,6 +153,16 @@ class SystemService:
         if previous_account and previous_account != account:
             self.events.account_changed(previous_account)
         self.events.client_connected(handover.cid, account, handover.metadata)
+
+    def on_auth_error(self, client: EventClient, reason: str) -> None:
+        """Publish a failed login in `client.account`."""
+        directory = self._connect_handler.config.directory
+        if directory.system_account is not None and client.account in directory.accounts:
+            failed = Disconnection(
+                client=client, stopped_ns=time.time_ns(), sent=(0, 0), received=(0, 0), reason=reason
+            )
+            body = encode_json(disconnect_event(failed, event_id=unique_id(), server=self._server_block()))
+            self._system_client.publish(account=self._numbers.number(client.account), subject=AUTH_ERROR, body=body)
 
     def on_leafnode_connected(self, peer: LeafPeer) -> None:
         """Queue the connect event. Flush it now for a solicited connection, which produces no engine event."""

@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from services.shared.config.callout_validation import check_callout
 from services.shared.config.errors import ValidationError
 from services.shared.config.options.authorization import UserOptions
 from services.shared.config.options.node import Options
@@ -41,6 +42,7 @@ def validate_options(options: Options) -> None:
         raise ValidationError("fleet client_token cannot be combined with authorization, no_auth_user or an operator")
     if options.operators.enabled:
         _check_operators(options)
+    check_callout(options)
     _check_no_auth_user(options.no_auth_user, options)
     _check_system_account(options)
     if options.websocket is not None and options.websocket.port:

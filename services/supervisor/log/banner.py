@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from services.shared.config.callout_validation import callout_errors
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
@@ -43,6 +44,8 @@ def startup_lines(options: Options, *, identity: Identity, commit: str) -> Itera
         yield "INF", f"Using configuration file: {options.config_file} ({options.config_digest})"
     for warning in options.ignored_options:
         yield "WRN", warning
+    for error in callout_errors(options):
+        yield "ERR", error
     if options.max_payload_bytes > RECOMMENDED_PAYLOAD_BYTES_MAX:
         yield "WRN", "Maximum payloads over 8.00 MB are generally discouraged and could lead to poor performance"
     if options.operators.enabled:

@@ -140,6 +140,8 @@ class Options(Struct, frozen=True, kw_only=True):
 
     authorization: AuthorizationOptions = AuthorizationOptions()
     no_auth_user: str = ""
+    default_sentinel: str = ""
+    """The user JWT for connections that present none."""
     accounts: tuple[AccountOptions, ...] = ()
     system_account: str = ""
     no_system_account: bool = False

@@ -201,6 +201,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("AccountResolver", _resolver),
     ("SystemAccount", _system_account),
     ("NoSystemAccount", lambda options: _format_bool(options.no_system_account)),
+    ("AuthCallout", lambda options: str(options.authorization.callout or "none")),
     ("ProxyRequired", lambda options: _format_bool(options.authorization.proxy_required)),
     ("ProxyProtocol", lambda options: _format_bool(options.proxy_protocol)),
     ("HTTPHost", lambda options: options.http_host or options.host),
@@ -339,6 +340,8 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         yield "Reloaded: cluster routes"
     yield from _tls_lines(old.tls, new.tls)
     yield from _changed(old, new, _LATE_LINES)
+    if old.default_sentinel != new.default_sentinel:
+        yield f"Reloaded: default_sentinel = {_REDACTED if new.default_sentinel else ''}"
     if old.server_tags != new.server_tags:
         yield "Reloaded: tags"
     if old.server_metadata != new.server_metadata:

@@ -314,6 +314,7 @@ _RULES: Final = {
         ("no_header_support", "no_header_support", boolean),
         ("authorization", "authorization", _authorization),
         ("no_auth_user", "no_auth_user", string),
+        ("default_sentinel", "default_sentinel", string),
         ("accounts", "accounts", _accounts),
         ("system_account system", "system_account", _system_account),
         ("no_system_account no_system no_sys_acc", "no_system_account", boolean),

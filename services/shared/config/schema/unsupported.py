@@ -24,11 +24,9 @@ _OCSP: Final = "OCSP is not implemented"
 
 _TOP_LEVEL: Final = (
     ("mqtt", Unsupported("MQTT is not implemented")),
-    ("default_sentinel", Unsupported("every client must present its own user JWT")),
     ("ocsp ocsp_cache", Unsupported(_OCSP, allow_disabled=True)),
 )
 _JETSTREAM: Final = (("tpm", Unsupported("TPM key storage is not implemented")),)
-_AUTHORIZATION: Final = (("auth_callout auth_hook", Unsupported("auth callout is not implemented")),)
 _REMOTE_PROXY: Final = (("tls", Unsupported("use a plain http proxy")),)
 _TLS: Final = (
     ("ocsp_peer", Unsupported(_OCSP, allow_disabled=True)),
@@ -40,7 +38,6 @@ UNSUPPORTED: Final = {
     for block, rows in (
         ("top level", _TOP_LEVEL),
         ("jetstream", _JETSTREAM),
-        ("authorization", _AUTHORIZATION),
         ("tls", _TLS),
         ("remote proxy", _REMOTE_PROXY),
     )
