@@ -66,6 +66,11 @@ class OperatorOptions(Struct, frozen=True, kw_only=True):
         return self.directory is not None or bool(self.url)
 
     @property
+    def is_full(self) -> bool:
+        """Whether the resolver stores every account."""
+        return self.directory is not None and not self.directory.is_cache
+
+    @property
     def enabled(self) -> bool:
         """Whether the node runs in operator mode."""
         return bool(self.issuers)
