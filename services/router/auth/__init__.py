@@ -3,8 +3,8 @@
 - `directory`: accounts and users, compiled from the options.
 - `connect_options`: CONNECT parsing.
 - `authenticate`, `jwt_validation`: credential checks, which produce a `result.AuthResult`.
+- `callout`: logins that an external service decides.
 - `recheck`, `jwt_recheck`: reauthorization after a config reload.
 
-Only `deferred`, `account_lookup` and `expiry_timer` wait or read a clock. Auth callout is not supported and is rejected
-when the configuration is loaded.
+Only `deferred`, `account_lookup` and `expiry_timer` wait or read a clock.
 """

@@ -2,16 +2,17 @@
 
 The result is a pure function of the CONNECT options, the connection context and the directory. Checks run in
 nats-server's order, which determines the error that is logged when several apply. JWTs are checked in `jwt_validation`.
-Auth callout is not supported.
+With auth callout, the result is a `Delegate` that an external service decides.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from services.router.auth.callout.delegation import select_result
 from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions
 from services.router.auth.directory import (
     Account,
@@ -29,6 +30,7 @@ from services.router.auth.result import (
     AwaitAccount,
     CheckPassword,
     ConnectionLimits,
+    Delegate,
     Rejected,
     UserIdentity,
     claimed_identity,
@@ -37,6 +39,7 @@ from services.router.auth.result import (
 from services.router.auth.trusted_proxies import UntrustedProxy, verify_proxy_signature
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.identity.distinguished_names import DistinguishedName, same_relative_names
+from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import decode_signature, verify
 from services.shared.identity.passwords import is_bcrypt, matches_plain
 from services.shared.wire import errors
@@ -44,12 +47,14 @@ from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
+    from services.shared.config.options.authorization import CalloutOptions
     from services.shared.identity.certificates import PeerCertificate
 
 PROXY_REQUIRED_MESSAGE: Final = "proxy connection required"
 """Debug message for a direct connection by a user that requires a proxy."""
 
 _PROTOCOLS: Final = (0, 1)
+_LocalResult: TypeAlias = Authorized | Rejected | CheckPassword
 
 
 class AuthContext(Struct, frozen=True, kw_only=True):
@@ -57,7 +62,7 @@ class AuthContext(Struct, frozen=True, kw_only=True):
 
     `nonce` is the nonce sent in INFO, if any. `remote_ip` reflects any PROXY header. `certificate` is the verified peer
     certificate, if any. `proxy_key` identifies the trusted proxy of an earlier CONNECT. `now_ns` is the wall-clock time
-    for JWT validation.
+    for JWT validation. `cid`, `tls_version` and `tls_cipher` are passed to an auth callout service.
     """
 
     listener: ListenerKind
@@ -68,6 +73,9 @@ class AuthContext(Struct, frozen=True, kw_only=True):
     tls: bool = False
     proxy_key: str = ""
     now_ns: int = 0
+    cid: int = 0
+    tls_version: str = ""
+    tls_cipher: str = ""
 
 
 def authenticate(*, connect_options: ConnectOptions, context: AuthContext, directory: AuthDirectory) -> AuthResult:
@@ -157,10 +165,34 @@ class _AuthAttempt:
         self.policy: ListenerPolicy = directory.listeners[context.listener]
 
     def run(self) -> AuthResult:
+        if self.directory.operator_mode and self.policy.auth_required:
+            return self.check_jwt(self.connect_options.jwt or self.directory.default_sentinel)
+        result, callout = self.check_configured_users(), self.directory.callout
+        return result if callout is None else self.apply_callout(result, callout)
+
+    def apply_callout(self, local: _LocalResult, callout: CalloutOptions) -> AuthResult:
+        """Delegate the login unless the `auth_callout` block exempts it. The service sees the user found locally."""
+        identity = (local.on_failure if isinstance(local, CheckPassword) else local).identity
+        options = replace(self.connect_options, jwt="", user=identity.user or self.connect_options.user)
+        if self.has_no_credentials() and identity.user == self.policy.no_auth_user != "":
+            options = replace(options, password=self.directory.users[identity.user].secret)
+        delegate = self.check_options(identity) or Delegate(
+            account=callout.account,
+            issuer=callout.issuer,
+            xkey=callout.xkey,
+            timeout_ns=self.directory.callout_timeout_ns,
+            identity=identity,
+            connect_options=replace(options, nkey=identity.nkey),
+            context=self.context,
+        )
+        is_leaf = self.context.listener is ListenerKind.LEAF
+        return select_result(
+            local, delegate=delegate, callout=callout, directory=self.directory, policy=self.policy, is_leaf=is_leaf
+        )
+
+    def check_configured_users(self) -> _LocalResult:
         if not self.policy.auth_required:
             return self.authorize(None, identity=claimed_identity(self.connect_options))
-        if self.directory.operator_mode:
-            return self.check_jwt()
         if self.directory.nkeys:
             nkey = self.connect_options.nkey or (self.policy.no_auth_user if self.has_no_credentials() else "")
             if nkey in self.directory.nkeys or self.connect_options.nkey:
@@ -180,7 +212,7 @@ class _AuthAttempt:
     def has_no_credentials(self) -> bool:
         return not (self.connect_options.user or self.connect_options.password or self.connect_options.auth_token)
 
-    def check_nkey(self, nkey: str) -> AuthResult:
+    def check_nkey(self, nkey: str) -> _LocalResult:
         user = self.directory.nkeys.get(nkey)
         identity = UserIdentity(nkey=nkey)
         if user is None or not user.allows(self.context.connection_type):
@@ -193,7 +225,7 @@ class _AuthAttempt:
                 return self.reject(identity, debug)
         return self.authorize(user, identity=identity)
 
-    def check_jwt(self) -> AuthResult:
+    def check_jwt(self, presented: str) -> AuthResult:
         # Lazy import: only needed in operator mode.
         from services.router.auth.jwt_validation import (
             AccountExpiredError,
@@ -202,12 +234,14 @@ class _AuthAttempt:
             validate_user_jwt,
         )
 
-        presented = self.connect_options.jwt
         try:
             user = validate_user_jwt(
                 presented, directory=self.directory, address=self.context.remote_ip, now_ns=self.context.now_ns
             )
         except InvalidJwtError as error:
+            sentinel = self.directory.default_sentinel
+            if sentinel and presented != sentinel and not _is_user_jwt(presented):
+                return self.check_jwt(sentinel)
             rejected = self.reject(claimed_identity(self.connect_options), str(error))
             if not isinstance(error, AccountMissingError | AccountExpiredError) or not self.directory.has_resolver:
                 return rejected
@@ -221,7 +255,27 @@ class _AuthAttempt:
             return self.reject(identity, "Connection type not allowed")
         assert user.credentials is not None, "a JWT user must have credentials"
         debug = "" if user.credentials.bearer else self.signature_error(user.name)
-        return self.reject(identity, debug) if debug else self.authorize(user, identity=identity)
+        result = self.reject(identity, debug) if debug else self.authorize(user, identity=identity)
+        if isinstance(result, Authorized) and result.account.has_callout:
+            return self.apply_account_callout(result, user)
+        return result
+
+    def apply_account_callout(self, local: Authorized, user: User) -> Authorized | Delegate:
+        """Delegate the login of a valid user of an account with external authorization, except for its `auth_users`."""
+        account = local.account
+        assert account.claims is not None and account.claims.authorization is not None and user.credentials is not None
+        if user.name in account.claims.authorization.auth_users:
+            return local
+        return Delegate(
+            account=account.name,
+            issuer=account.name,
+            xkey=account.claims.authorization.xkey,
+            timeout_ns=self.directory.callout_timeout_ns,
+            identity=replace(claimed_identity(self.connect_options), jwt_subject=user.name),
+            connect_options=replace(self.connect_options, jwt=user.credentials.jwt),
+            context=self.context,
+            sentinel=user.credentials,
+        )
 
     def signature_error(self, nkey: str) -> str:
         """Return why the nonce signature is invalid, or an empty string if it is valid."""
@@ -234,7 +288,7 @@ class _AuthAttempt:
             return "Signature not verified"
         return ""
 
-    def check_certificate(self) -> AuthResult:
+    def check_certificate(self) -> _LocalResult:
         user = _mapped_user(
             self.context.certificate, directory=self.directory, connection_type=self.context.connection_type
         )
@@ -257,7 +311,7 @@ class _AuthAttempt:
             return "User required in cert, none found"
         return f"User in cert [{quote(self.context.certificate.mapped_subject)}], not found"
 
-    def check_user(self, user: User | None, *, presented: str | None, by_certificate: bool = False) -> AuthResult:
+    def check_user(self, user: User | None, *, presented: str | None, by_certificate: bool = False) -> _LocalResult:
         """Authenticate a named user. `presented` is None for the no_auth_user."""
         if user is None or not user.allows(self.context.connection_type):
             return self.reject(
@@ -272,7 +326,7 @@ class _AuthAttempt:
             return self.authorize(user, identity=identity)
         return self.check_secret(user, presented=presented, identity=identity)
 
-    def check_single_user(self) -> AuthResult:
+    def check_single_user(self) -> _LocalResult:
         single = self.policy.single
         identity = claimed_identity(self.connect_options)
         if self.lacks_required_proxy(self.policy):
@@ -282,7 +336,7 @@ class _AuthAttempt:
         presented = self.connect_options.auth_token if single.kind is UserKind.TOKEN else self.connect_options.password
         return self.check_secret(single, presented=presented, identity=identity)
 
-    def check_secret(self, user: User, *, presented: str, identity: UserIdentity) -> AuthResult:
+    def check_secret(self, user: User, *, presented: str, identity: UserIdentity) -> _LocalResult:
         authorized = self.authorize(user, identity=identity)
         rejected = self.reject(identity)
         if is_bcrypt(user.secret):
@@ -298,8 +352,8 @@ class _AuthAttempt:
     def reject(self, identity: UserIdentity, debug: str = "") -> Rejected:
         return reject_auth(identity, debug_texts=(debug,) if debug else (), proxy_key=self.context.proxy_key)
 
-    def authorize(self, user: User | None, *, identity: UserIdentity) -> Authorized | Rejected:
-        """Authorize the connection unless its CONNECT requests unsupported options."""
+    def check_options(self, identity: UserIdentity) -> Rejected | None:
+        """Reject a CONNECT that requests unsupported options."""
         if self.connect_options.account or self.connect_options.new_account:
             return self.reject(identity)
         if self.connect_options.protocol not in _PROTOCOLS:
@@ -308,6 +362,11 @@ class _AuthAttempt:
             self.connect_options.headers and self.directory.headers_supported
         ):
             return self.reject_request(errors.NO_RESPONDERS_REQUIRES_HEADERS, identity)
+        return None
+
+    def authorize(self, user: User | None, *, identity: UserIdentity) -> Authorized | Rejected:
+        if (rejected := self.check_options(identity)) is not None:
+            return rejected
         account = self.directory.accounts[user.account if user else GLOBAL_ACCOUNT]
         return Authorized(
             account=account,
@@ -326,8 +385,18 @@ class _AuthAttempt:
         )
 
 
-def _with_warning(result: AuthResult, warning: str) -> AuthResult:
-    if not warning or isinstance(result, AwaitAccount):
+def _is_user_jwt(text: str) -> bool:
+    from services.shared.identity.jwt_validation import verify_jwt  # Lazy import: only needed in operator mode.
+
+    try:
+        verify_jwt(text, "user")
+    except ClaimsError:
+        return False
+    return True
+
+
+def _with_warning(result: _LocalResult, warning: str) -> _LocalResult:
+    if not warning:
         return result
     if isinstance(result, CheckPassword):
         on_success = replace(result.on_success, warning=warning)

@@ -9,18 +9,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import Account, ConnectionType, ListenerKind, User
-from services.shared.identity.permissions import UNLIMITED, Permissions
+from services.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
 if TYPE_CHECKING:
     from services.router.auth.authenticate import AuthContext
+    from services.router.auth.jwt_validation import JwtCredentials
 
 REDACTED: Final = "[REDACTED]"
+CALLOUT_SUBJECT: Final = "$SYS.REQ.USER.AUTH"
 
 
 class UserIdentity(Struct, frozen=True, kw_only=True):
@@ -46,6 +49,17 @@ class UserIdentity(Struct, frozen=True, kw_only=True):
         if self.jwt_subject:
             return f"jwt:{self.jwt_subject}"
         return "token" if self.token else ""
+
+    @classmethod
+    def from_label(cls, label: str) -> UserIdentity:
+        """Return the identity that has this `label`."""
+        kind, _, name = label.partition(":")
+        return cls(
+            nkey=name if kind == "nkey" else "",
+            user=name if kind == "user" else "",
+            jwt_subject=name if kind == "jwt" else "",
+            token=kind == "token",
+        )
 
     @property
     def auth_error_message(self) -> str:
@@ -87,15 +101,20 @@ class Authorized(Struct, frozen=True, kw_only=True):
 
     @property
     def permissions(self) -> Permissions | None:
-        """The subject permissions, or None if unrestricted."""
-        return None if self.user is None else self.user.permissions
+        """The subject permissions, or None if unrestricted. Only the server may send auth callout requests."""
+        granted = None if self.user is None else self.user.permissions
+        if not self.account.has_callout:
+            return granted
+        granted = granted or Permissions()
+        publish = granted.publish or SubjectPermission()
+        return replace(granted, publish=replace(publish, deny=(*publish.deny, CALLOUT_SUBJECT)))
 
 
 class Rejected(Struct, frozen=True, kw_only=True):
     """The connection must be closed. `err_text`, if set, is sent to the peer; the other messages are logged.
 
     `account` is set if the user is valid but the account is at its connection limit. `proxy_key` is the trusted proxy's
-    key, if any.
+    key, if any. With auth callout, the failure is published in `event_account`, with `event_reason` if that is set.
     """
 
     err_text: str | None
@@ -106,6 +125,30 @@ class Rejected(Struct, frozen=True, kw_only=True):
     debug_texts: tuple[str, ...] = ()
     proxy_key: str = ""
     warning: str = ""
+    event_account: str = ""
+    event_reason: str | None = None
+
+    @property
+    def reason(self) -> str:
+        """The reason in the account's auth error event."""
+        return self.close_reason.text if self.event_reason is None else self.event_reason
+
+
+class Delegate(Struct, frozen=True, kw_only=True):
+    """The auth callout service in `account` must decide the login within `timeout_ns`.
+
+    `issuer` is the service's public account key, and `xkey` its public curve key if requests are sealed. In operator
+    mode, `sentinel` is the user JWT that selected the account.
+    """
+
+    account: str
+    issuer: str
+    xkey: str
+    timeout_ns: int
+    identity: UserIdentity
+    connect_options: ConnectOptions
+    context: AuthContext
+    sentinel: JwtCredentials | None = None
 
 
 class CheckPassword(Struct, frozen=True, kw_only=True):
@@ -113,8 +156,8 @@ class CheckPassword(Struct, frozen=True, kw_only=True):
 
     hash: str
     password: str
-    on_success: Authorized | Rejected
-    on_failure: Rejected
+    on_success: Authorized | Rejected | Delegate
+    on_failure: Rejected | Delegate
 
     __repr__ = repr_without("hash", "password")
 
@@ -131,7 +174,7 @@ class AwaitAccount(Struct, frozen=True, kw_only=True):
     on_failure: Rejected
 
 
-PendingAuth: TypeAlias = CheckPassword | AwaitAccount
+PendingAuth: TypeAlias = CheckPassword | AwaitAccount | Delegate
 """Results that require an asynchronous step."""
 
 AuthResult: TypeAlias = Authorized | Rejected | PendingAuth

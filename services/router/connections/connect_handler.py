@@ -25,10 +25,12 @@ from services.router.auth.result import (
     AuthResult,
     AwaitAccount,
     CheckPassword,
+    Delegate,
     PendingAuth,
     Rejected,
     UserIdentity,
 )
+from services.router.connections.client_details import describe_client
 from services.router.connections.counts import ConnectionCounts
 from services.router.connections.info import InfoTemplate
 from services.router.connections.metadata import (
@@ -42,19 +44,22 @@ from services.router.connections.metadata import (
     encode_anonymous_fields,
     encode_metadata,
     log_prefix_from_metadata,
+    pending_metadata,
     with_cookies,
 )
-from services.shared.accounts.registry import AccountNumbers
+from services.shared.accounts.registry import GLOBAL_ACCOUNT, AccountNumbers
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.engine.handover import AcceptInfo, EngineListener, Handover, NoAuthRule
 from services.shared.engine.limits import payload_limit, subscription_limit
 from services.shared.engine.rules import CompiledPermissions, Mappings
 from services.shared.telemetry.log import Logger
+from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 
 if TYPE_CHECKING:
     from services.router.auth.expiry_queue import ExpiryQueue
     from services.shared.config.options.accounts import AccountTrace
+    from services.shared.system.events import EventClient
 
 DeferAuth = Callable[[PendingAuth, Callable[[AuthResult], None]], None]
 """Completes a pending authentication in the background and calls back with the result."""
@@ -112,7 +117,8 @@ _PLACEHOLDER_CLIENTS: Final = {
 class ConnectHandler:
     """Authenticates clients. `on_authorized` receives the handover, the new account and the previous account.
 
-    In operator mode, `wall_ns` is the clock for JWT validation and `expiries` tracks JWT expiry.
+    `on_auth_error` receives a client that failed to authenticate and the reason. In operator mode and with auth callout,
+    `wall_ns` is the clock for JWT validation and `expiries` tracks JWT expiry.
     """
 
     __slots__ = (
@@ -125,6 +131,7 @@ class ConnectHandler:
         "_permission_cache",
         "config",
         "expiries",
+        "on_auth_error",
         "on_authorized",
         "wall_ns",
     )
@@ -147,6 +154,7 @@ class ConnectHandler:
         self._log = log
         self._defer_auth: DeferAuth | None = None
         self.on_authorized: Callable[[Handover, str, str], None] = lambda handover, account, before: None
+        self.on_auth_error: Callable[[EventClient, str], None] = lambda client, reason: None
         self.wall_ns: Callable[[], int] = lambda: 0
         self.expiries: ExpiryQueue | None = None
         self._pending: dict[int, PendingClient] = {}
@@ -178,10 +186,11 @@ class ConnectHandler:
     def _initial_handover(self, client: PendingClient) -> Handover:
         """Build the handover for a new client, with a CONNECT deadline if authentication is required.
 
-        A client that may skip CONNECT but counts against an account limit is reported by the engine on its first frame.
+        A client that may skip CONNECT but counts against an account limit or needs an auth callout is reported by the
+        engine on its first frame.
         """
         result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
-        authorized = isinstance(result, Authorized)
+        authorized = isinstance(result, Authorized | Delegate)
         if isinstance(result, Authorized) and result.account.max_connections < 0:
             rule = self._no_auth_rule(result) if result.user is None else None
             return replace(
@@ -235,7 +244,7 @@ class ConnectHandler:
             client = client_from_metadata(cid, metadata)
         if not arguments:
             result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
-            self._complete(client, DEFAULT_CONNECT_OPTIONS, result, metadata)
+            self._proceed(client, DEFAULT_CONNECT_OPTIONS, result, metadata)
             return
         if self._log.trace_enabled:
             prefix = client.log_prefix if metadata is None else log_prefix_from_metadata(cid, metadata)
@@ -252,8 +261,17 @@ class ConnectHandler:
         if directory.operator_mode:
             context = replace(context, now_ns=self.wall_ns())
         result = authenticate(connect_options=connect_options, context=context, directory=directory)
-        if isinstance(result, CheckPassword | AwaitAccount):
-            self._pending[cid] = client
+        self._proceed(client, connect_options, result, metadata)
+
+    def _proceed(
+        self,
+        client: PendingClient,
+        connect_options: ConnectOptions,
+        result: AuthResult,
+        metadata: ConnectionMetadata | None,
+    ) -> None:
+        if isinstance(result, PendingAuth):
+            self._pending[client.cid] = client
             assert self._defer_auth is not None, "set_defer_auth() must be called before handling CONNECT"
             self._defer_auth(result, lambda final: self._complete_deferred(client, connect_options, final, metadata))
         else:
@@ -287,7 +305,7 @@ class ConnectHandler:
                 self._reject(client, connect_options, result)
             case Authorized():
                 self._authorize(client, connect_options, result, metadata)
-            case CheckPassword() | AwaitAccount():
+            case CheckPassword() | AwaitAccount() | Delegate():
                 raise TypeError("deferred authentication returned a pending result")
             case _:
                 assert_never(result)
@@ -299,13 +317,17 @@ class ConnectHandler:
             self._log.debug(f"{client.log_prefix} - {text}")
         self._log.error(f"{client.log_prefix} - {rejected.log_text}")
         # Keep the claimed identity so that monitoring can report it.
-        self._pending[client.cid] = replace(
+        client = self._pending[client.cid] = replace(
             client,
             connect_options=redact_rejected_connect(connect_options, rejected.identity),
             proxy_key=rejected.proxy_key,
             account="" if rejected.account is None else rejected.account.name,
         )
         self._engine.close(client.cid, rejected.close_reason, rejected.err_text)
+        if rejected.err_text == errors.AUTHORIZATION_VIOLATION:
+            described = describe_client(client.cid, pending_metadata(client))
+            account = rejected.event_account or GLOBAL_ACCOUNT
+            self.on_auth_error(replace(described, account=account, user=rejected.identity.user_id), rejected.reason)
 
     def _authorize(
         self,

@@ -19,6 +19,7 @@ from services.router.auth.result import Authorized, claimed_identity, client_lab
 from services.router.websocket.cookies import NO_CREDENTIALS, CookieCredentials
 from services.shared.engine.handover import AcceptInfo
 from services.shared.identity.certificates import PeerCertificate
+from services.shared.identity.permissions import Permissions
 from services.shared.telemetry.redaction import repr_without
 
 CONNECTION_TYPES: Final = {
@@ -72,7 +73,11 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     account_name: str = ""
     max_payload_bytes: int | None = field(name="payload_max", default=None)
 
-    __repr__ = repr_without("jwt")
+    callout_jwt: str = ""
+    """The user JWT of an auth callout reply. Unlike `jwt`, it is never reported."""
+    callout_permissions: Permissions | None = None
+
+    __repr__ = repr_without("jwt", "callout_jwt")
 
     @property
     def auth_ip(self) -> str:
@@ -101,9 +106,12 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
         if user is None or user.credentials is None:
             return metadata
+        is_callout = user.kind is UserKind.CALLOUT
         return replace(
             metadata,
-            jwt=user.credentials.jwt,
+            jwt="" if is_callout else user.credentials.jwt,
+            callout_jwt=user.credentials.jwt if is_callout else "",
+            callout_permissions=authorized.permissions if is_callout else None,
             bearer=user.credentials.bearer,
             issuer=user.credentials.issuer,
             jwt_name=user.credentials.name,
@@ -156,6 +164,9 @@ class PendingClient(Struct, frozen=True, kw_only=True):
             certificate=self.certificate,
             tls=bool(self.tls_version),
             proxy_key=self.proxy_key,
+            cid=self.cid,
+            tls_version=self.tls_version,
+            tls_cipher=self.tls_cipher,
         )
 
     @property

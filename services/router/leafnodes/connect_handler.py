@@ -6,21 +6,30 @@ The engine owns the socket before and after CONNECT, so this module does no I/O 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, assert_never
+from typing import assert_never
 
-from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.authenticate import AuthContext, authenticate, effective_limits
 from services.router.auth.connect_options import ConnectOptions, parse_connect_options
-from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind
+from services.router.auth.directory import AuthDirectory, ConnectionType, ListenerKind, UserKind
 from services.router.auth.errors import MalformedConnectError
 from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions, recheck
-from services.router.auth.result import Authorized, AuthResult, AwaitAccount, CheckPassword, Rejected
+from services.router.auth.result import (
+    Authorized,
+    AuthResult,
+    AwaitAccount,
+    CheckPassword,
+    Delegate,
+    PendingAuth,
+    Rejected,
+)
 from services.router.connections.connect_handler import DeferAuth
-from services.router.connections.metadata import ConnectionMetadata
+from services.router.leafnodes.admission import LeafRejection, check_leafnode
+from services.router.leafnodes.client_details import describe_pending_leafnode
 from services.router.leafnodes.outbound_handshake import LeafFailed
+from services.router.leafnodes.pending import PendingLeaf, TransportInfo
 from services.router.leafnodes.policy import LeafPolicy, build_leaf_permissions
 from services.router.leafnodes.protocol import (
     HubInfo,
@@ -32,7 +41,7 @@ from services.router.leafnodes.protocol import (
     parse_leaf_connect,
     redact_leaf_connect,
 )
-from services.router.leafnodes.registry import LeafPeer, LeafRegistry, build_leaf_metadata, leaf_prefix
+from services.router.leafnodes.registry import LeafPeer, LeafRegistry
 from services.router.leafnodes.shared_domain import LeafConnection, SharedDomain
 from services.router.lifecycle.core import RouterCore
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
@@ -48,56 +57,10 @@ from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
 from services.shared.wire.quote import quote
 
-SPACES_IN_CLUSTER: Final = "cluster name cannot contain spaces"
-RESERVED_CLUSTER: Final = "cluster name is reserved"
-SAME_CLUSTER: Final = "remote leafnode has same cluster name"
-WRONG_PORT: Final = "attempted to connect to leaf node port"
-
 
 def format_loop_error(account: str) -> str:
     """Format the error for a detected leafnode loop."""
     return f"Loop detected for leafnode account={quote(account)}. Delaying attempt to reconnect for 30s"
-
-
-class TransportInfo(Struct, frozen=True, kw_only=True):
-    """A connection's transport. `tls` is (version, cipher suite); `certificate` is set only with `verify_and_map`."""
-
-    websocket: bool = False
-    tls: tuple[str, str] = ("", "")
-    certificate: PeerCertificate | None = None
-
-
-class PendingLeaf(Struct, frozen=True, kw_only=True):
-    """An unauthenticated leafnode and its claimed identity. `started_ns` is wall-clock time."""
-
-    cid: int
-    ip: str
-    port: int
-    nonce: bytes
-    started_ns: int
-    transport: TransportInfo
-    user: str = ""
-    name: str = ""
-    version: str = ""
-
-    @property
-    def log_prefix(self) -> str:
-        return leaf_prefix(self.ip, self.port, self.cid, websocket=self.transport.websocket)
-
-    @property
-    def metadata(self) -> ConnectionMetadata:
-        """The metadata that `connz` reports after the connection closes."""
-        transport = self.transport
-        return build_leaf_metadata(
-            ip=self.ip, port=self.port, started_ns=self.started_ns, websocket=transport.websocket, tls=transport.tls
-        )
-
-
-class _Rejection(Struct, frozen=True, kw_only=True):
-    """The reason for rejecting an authenticated leafnode."""
-
-    reason: CloseReason
-    text: str
 
 
 class LeafConnectHandler:
@@ -113,6 +76,7 @@ class LeafConnectHandler:
         "_expiries",
         "_log",
         "_numbers",
+        "_on_auth_error",
         "_pending",
         "_permission_cache",
         "_wall_ns",
@@ -145,6 +109,7 @@ class LeafConnectHandler:
         self._pending: dict[int, PendingLeaf] = {}
         self._authorized: dict[int, Authorized] = {}
         self.on_connected: Callable[[LeafPeer], None] = lambda peer: None
+        self._on_auth_error = core.connect_handler.on_auth_error
         self._wall_ns = core.connect_handler.wall_ns
         self._expiries = core.connect_handler.expiries
         self.shared_domain = SharedDomain(
@@ -207,6 +172,12 @@ class LeafConnectHandler:
             connection_type=authorized.connection_type,
             proxy_key=authorized.proxy_key,
         )
+        if user.kind is UserKind.CALLOUT:
+            from services.router.auth.callout.users import recheck_callout_user
+
+            return recheck_callout_user(
+                session, identity=authorized.identity, before=before, after=self.directory, now_ns=self._wall_ns()
+            )
         return recheck_jwt_user(session, before=before, after=self.directory, now_ns=self._wall_ns())
 
     def _default_account_changed(self, cid: int, authorized: Authorized) -> bool:
@@ -296,7 +267,7 @@ class LeafConnectHandler:
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
             return True
         result = self._authenticate(pending, connect_options)
-        if isinstance(result, CheckPassword | AwaitAccount):
+        if isinstance(result, PendingAuth):
             self._defer_auth(result, lambda final: self._complete_deferred(pending, connect, final))
         else:
             self._complete(pending, connect, result)
@@ -362,6 +333,9 @@ class LeafConnectHandler:
             certificate=pending.transport.certificate,
             tls=bool(pending.transport.tls[0]),
             now_ns=self._wall_ns(),
+            cid=pending.cid,
+            tls_version=pending.transport.tls[0],
+            tls_cipher=pending.transport.tls[1],
         )
         # Ignore CONNECT options that apply only to clients.
         connect_options = replace(connect_options, protocol=1, no_responders=False, account="", new_account=False)
@@ -374,20 +348,27 @@ class LeafConnectHandler:
     def _complete(self, pending: PendingLeaf, connect: LeafConnect, result: AuthResult) -> None:
         match result:
             case Rejected():
-                self._pending[pending.cid] = replace(
-                    pending, user=result.identity.user_id, name=connect.name, version=connect.version
-                )
-                for text in result.debug_texts:
-                    self._log.debug(f"{pending.log_prefix} - {text}")
-                self._log.error(f"{pending.log_prefix} - {result.log_text}")
-                self._engine.close(pending.cid, result.close_reason, result.err_text)
+                claimed = replace(pending, user=result.identity.user_id, name=connect.name, version=connect.version)
+                self._reject(claimed, result)
             case Authorized():
                 self._authorized[pending.cid] = result
                 self._authorize(pending, connect, self._bind_account(result))
-            case CheckPassword() | AwaitAccount():
+            case CheckPassword() | AwaitAccount() | Delegate():
                 raise TypeError("deferred authentication returned a pending result")
             case _:
                 assert_never(result)
+
+    def _reject(self, pending: PendingLeaf, rejected: Rejected) -> None:
+        self._pending[pending.cid] = pending
+        if rejected.warning:
+            self._log.warn(rejected.warning)
+        for text in rejected.debug_texts:
+            self._log.debug(f"{pending.log_prefix} - {text}")
+        self._log.error(f"{pending.log_prefix} - {rejected.log_text}")
+        self._engine.close(pending.cid, rejected.close_reason, rejected.err_text)
+        if rejected.event_account:
+            described = replace(describe_pending_leafnode(pending), account=rejected.event_account)
+            self._on_auth_error(described, rejected.reason)
 
     def _bind_account(self, authorized: Authorized) -> Authorized:
         if authorized.user is not None:
@@ -440,27 +421,13 @@ class LeafConnectHandler:
         self.shared_domain.leaf_joined(peer.cid, leaf, extends=extends)
         self.on_connected(peer)
 
-    def _validate(self, connect: LeafConnect, authorized: Authorized) -> _Rejection | None:
+    def _validate(self, connect: LeafConnect, authorized: Authorized) -> LeafRejection | None:
         """Run the post-authentication checks, in nats-server's order."""
         limit = self.policy.directory.accounts[authorized.account.name].max_leafnodes
         if 0 <= limit <= self.registry.count(authorized.account.name):
             text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
-            return _Rejection(reason=CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text=text)
-        if connect.lang:
-            return _Rejection(reason=CloseReason.INCORRECT_PORT, text=WRONG_PORT)
-        if " " in connect.cluster:
-            return _Rejection(reason=CloseReason.PROTOCOL_VIOLATION, text=SPACES_IN_CLUSTER)
-        if connect.cluster == "_":
-            return _Rejection(reason=CloseReason.PROTOCOL_VIOLATION, text=RESERVED_CLUSTER)
-        if self.policy.is_too_old(connect.version):
-            text = f"connection rejected since minimum version required is {quote(self.policy.min_version)}"
-            return _Rejection(reason=CloseReason.MINIMUM_VERSION_REQUIRED, text=text)
-        if connect.gateway:
-            text = f"Rejecting connection from gateway {quote(connect.gateway)} on the leafnode port"
-            return _Rejection(reason=CloseReason.WRONG_GATEWAY, text=text)
-        if connect.cluster and connect.cluster == self.cluster():
-            return _Rejection(reason=CloseReason.CLUSTER_NAMES_IDENTICAL, text=SAME_CLUSTER)
-        return None
+            return LeafRejection(reason=CloseReason.MAXIMUM_ACCOUNT_CONNECTIONS_EXCEEDED, text=text)
+        return check_leafnode(connect, policy=self.policy, cluster=self.cluster())
 
     def _connection(self, connect: LeafConnect, authorized: Authorized) -> LeafConnection:
         account, granted = authorized.account, authorized.permissions

@@ -110,6 +110,10 @@ def _with_leafnode_users(leafnodes: LeafnodesOptions, directory: AuthDirectory) 
         auth_timeout_ns=AUTH_TIMEOUT_NS,
         map_certificates=_maps_certificates(leafnodes),
     )
+    if directory.callout is not None:
+        # These users bypass the auth callout, and may forward the callout requests of their own servers.
+        accounts = {name: replace(account, has_callout=False) for name, account in directory.accounts.items()}
+        directory = replace(directory, callout=None, accounts=MappingProxyType(accounts))
     return replace(
         directory,
         users=MappingProxyType({user.name: user for user in users if user.kind is UserKind.PASSWORD}),

@@ -25,6 +25,19 @@ class UserOptions(Struct, frozen=True, kw_only=True):
     __repr__ = repr_without("password")
 
 
+class CalloutOptions(Struct, frozen=True, kw_only=True):
+    """The `auth_callout` block. The service runs in `account`, logs in as one of `auth_users` and signs with `issuer`.
+
+    Requests are sealed for `xkey`, if set. Configured users outside a non-empty `allowed_accounts` are not delegated.
+    """
+
+    issuer: str = ""
+    account: str = "$G"
+    auth_users: tuple[str, ...] = ()
+    xkey: str = ""
+    allowed_accounts: tuple[str, ...] = ()
+
+
 class AuthorizationOptions(Struct, frozen=True, kw_only=True):
     """The `authorization` block. A single user, a token and a user list are mutually exclusive.
 
@@ -39,6 +52,7 @@ class AuthorizationOptions(Struct, frozen=True, kw_only=True):
     users: tuple[UserOptions, ...] = ()
     permissions: Permissions | None = None
     proxy_required: bool = False
+    callout: CalloutOptions | None = None
 
     __repr__ = repr_without("password", "token")
 

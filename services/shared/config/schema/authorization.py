@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from services.shared.config.errors import OptionError, Position
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.authorization import AuthorizationOptions, UserOptions
+from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
 from services.shared.config.schema.permissions import parse_permissions
 from services.shared.config.schema.rules import (
     Entry,
@@ -25,10 +25,8 @@ from services.shared.config.schema.rules import (
     seconds_or_duration,
     string,
     table,
-    unknown_field,
     warn_high_timeout,
 )
-from services.shared.config.schema.unsupported import reject_unsupported
 from services.shared.config.syntax.parser import Value
 from services.shared.identity.permissions import Permissions
 from services.shared.wire.quote import quote
@@ -41,7 +39,7 @@ CONNECTION_TYPES: Final = frozenset(
 def parse_authorization(entry: Entry) -> AuthorizationOptions:
     """Parse the `authorization` block and apply its default permissions to the users."""
     block = as_map(entry.value)
-    fields = read_block(block, _RULES, entry.context, unknown=_unknown)
+    fields = read_block(block, _RULES, entry.context)
     has_users = "users" in fields or bool(entry.context.users or entry.context.nkeys)
     options = apply_fields(AuthorizationOptions(defined=True), fields)
     if (options.user or options.password) and options.token:
@@ -113,9 +111,10 @@ def _is_user_key(text: str) -> bool:
     return is_public(text, KeyKind.USER)
 
 
-def _unknown(entry: Entry) -> None:
-    reject_unsupported("authorization", entry)
-    unknown_field(entry)
+def _auth_callout(entry: Entry) -> CalloutOptions:
+    from services.shared.config.schema.auth_callout import parse_auth_callout  # Lazy import: rarely used.
+
+    return parse_auth_callout(entry)
 
 
 def parse_auth_timeout(entry: Entry) -> int:
@@ -163,5 +162,6 @@ _RULES: Final = table(
     ("timeout", "timeout_ns", parse_auth_timeout),
     ("users", "users", parse_users),
     ("default_permissions default_permission permissions", "permissions", parse_permissions),
+    ("auth_callout auth_hook", "callout", _auth_callout),
     ("proxy_required", "proxy_required", boolean),
 )

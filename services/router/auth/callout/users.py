@@ -1,0 +1,121 @@
+"""The user that a callout reply grants, and its reauthorization after a reload or an account update.
+
+The client's credentials are not retained, so the service is not asked again. The user JWT of the reply is checked
+against the new accounts instead.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from services.router.auth.authenticate import effective_limits
+from services.router.auth.directory import AuthDirectory, ConnectionType, User, UserKind
+from services.router.auth.jwt_recheck import JwtSession, recheck_jwt_user
+from services.router.auth.jwt_validation import SECOND_NS, InvalidJwtError, JwtCredentials
+from services.router.auth.recheck import Close, Keep, RecheckResult, ReplacePermissions
+from services.router.auth.result import Authorized, UserIdentity
+from services.router.auth.time_windows import window_end_ns
+from services.shared.identity.errors import ClaimsError
+from services.shared.identity.jwt_validation import Claims, verify_jwt
+from services.shared.identity.permissions import UNLIMITED
+from services.shared.identity.user_limits import parse_user_limits
+from services.shared.wire import errors
+from services.shared.wire.close_reasons import CloseReason
+
+
+def build_configured_user(claims: Claims, *, jwt: str, address: str, now_ns: int) -> User:
+    """Return the user of a JWT in configuration mode, where `aud` names the account.
+
+    Raise ClaimsError for a malformed claim and InvalidJwtError if the user may not connect from here or at this time.
+    """
+    limits = parse_user_limits(claims.nats, version=claims.version)
+    if not limits.allows_address(address):
+        raise InvalidJwtError(f"Bad src Ip {address}")
+    deadlines_ns = [claims.expires_s * SECOND_NS] if claims.expires_s else []
+    if limits.times:
+        end_ns = window_end_ns(limits, now_ns=now_ns)
+        if end_ns is None:
+            raise InvalidJwtError("Outside connect times")
+        deadlines_ns.append(end_ns)
+    types = frozenset(ConnectionType[name] for name in limits.connection_types if name in ConnectionType.__members__)
+    if limits.connection_types and not types:
+        raise InvalidJwtError("Connection type not allowed")
+    return User(
+        kind=UserKind.JWT,
+        name=claims.subject,
+        account=claims.audience,
+        permissions=limits.permissions,
+        connection_types=types,
+        proxy_required=limits.proxy_required,
+        credentials=JwtCredentials(
+            jwt=jwt,
+            issuer=claims.audience,
+            name=claims.name,
+            tags=claims.tags,
+            max_payload_bytes=limits.max_payload_bytes,
+            max_subscriptions=limits.max_subscriptions,
+            expires_ns=min(deadlines_ns, default=None),
+            expiry_error=errors.USER_AUTHENTICATION_EXPIRED,
+        ),
+    )
+
+
+def authorize_callout_user(
+    user: User, session: JwtSession, *, identity: UserIdentity, directory: AuthDirectory
+) -> Authorized:
+    """Bind a connection to the user's account, which must be in the directory."""
+    credentials, account = user.credentials, directory.accounts[user.account]
+    assert credentials is not None, "a JWT user must have credentials"
+    # nats-server ignores these limits, so services often omit them, which reads as 0.
+    credentials = replace(
+        credentials,
+        max_payload_bytes=credentials.max_payload_bytes or UNLIMITED,
+        max_subscriptions=credentials.max_subscriptions or UNLIMITED,
+    )
+    user = replace(user, kind=UserKind.CALLOUT, credentials=credentials)
+    return Authorized(
+        account=account,
+        identity=identity,
+        user=user,
+        limits=effective_limits(account, directory, user),
+        listener=session.listener,
+        connection_type=session.connection_type,
+        proxy_key=session.proxy_key,
+    )
+
+
+def recheck_callout_user(
+    session: JwtSession, *, identity: UserIdentity, before: AuthDirectory, after: AuthDirectory, now_ns: int
+) -> RecheckResult:
+    """Decide whether to keep, update or close a connection. `session.jwt` is the user JWT of the reply."""
+    if not after.operator_mode:
+        return _recheck_configured_user(session, identity=identity, before=before, after=after, now_ns=now_ns)
+    outcome = recheck_jwt_user(session, before=before, after=after, now_ns=now_ns)
+    if isinstance(outcome, ReplacePermissions) and (user := outcome.authorized.user) is not None:
+        return ReplacePermissions(authorized=authorize_callout_user(user, session, identity=identity, directory=after))
+    return outcome
+
+
+def _recheck_configured_user(
+    session: JwtSession, *, identity: UserIdentity, before: AuthDirectory, after: AuthDirectory, now_ns: int
+) -> RecheckResult:
+    account = after.accounts.get(session.account)
+    if session.proxy_key and session.proxy_key not in after.trusted_proxies:
+        return _violation(identity, CloseReason.PROXY_NOT_TRUSTED)
+    if account is None:
+        return _violation(identity, CloseReason.AUTHENTICATION_FAILURE)
+    if account == before.accounts.get(account.name) and (
+        effective_limits(account, before) == effective_limits(account, after)
+    ):
+        return Keep()
+    try:
+        claims = verify_jwt(session.jwt, "user")
+        user = build_configured_user(claims, jwt=session.jwt, address=session.remote_ip, now_ns=now_ns)
+    except (ClaimsError, InvalidJwtError) as error:  # its time window has just ended
+        text = errors.USER_AUTHENTICATION_EXPIRED
+        return Close(err_text=text, close_reason=errors.CLOSES[text], debug_text=str(error))
+    return ReplacePermissions(authorized=authorize_callout_user(user, session, identity=identity, directory=after))
+
+
+def _violation(identity: UserIdentity, reason: CloseReason) -> Close:
+    return Close(err_text=errors.AUTHORIZATION_VIOLATION, close_reason=reason, log_text=identity.auth_error_message)
