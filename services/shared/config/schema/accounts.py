@@ -59,6 +59,8 @@ def _parse_name_list(elements: list[Value]) -> tuple[AccountOptions, ...]:
 def _parse_account_map(block: ConfigMap, context: SchemaContext) -> tuple[AccountOptions, ...]:
     parsed: list[AccountOptions] = []
     for name, value in block.items():
+        if value.referenced:
+            continue  # a variable, such as shared permissions
         try:
             if not isinstance(value.data, dict):
                 raise OptionError("Expected map entries for accounts", at=value.at)

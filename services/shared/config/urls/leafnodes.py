@@ -1,6 +1,6 @@
 """Leafnode remote URLs: `scheme://[user[:password]@]host[:port][/path]`.
 
-The scheme selects the transport: TCP (`nats-leaf`, `leaf`, `nats`), TLS (`tls`) or WebSocket (`ws`, `wss`).
+The scheme selects the transport: TLS (`tls`), WebSocket (`ws`, `wss`) or TCP (any other, such as `nats-leaf`).
 """
 
 from __future__ import annotations
@@ -16,9 +16,6 @@ from services.shared.wire.quote import quote
 
 LEAF_PORT: Final = 7422
 _SCHEMES: Final = {
-    "nats": (False, False),
-    "nats-leaf": (False, False),
-    "leaf": (False, False),
     "tls": (True, False),
     "ws": (False, True),
     "wss": (True, True),
@@ -57,10 +54,9 @@ def parse_leaf_url(text: str) -> LeafUrl:
         host, port = parts.hostname, parts.port
     except ValueError:
         raise ValueError(failure) from None
-    layers = _SCHEMES.get(parts.scheme)
-    if layers is None or not host:
-        raise ValueError(f"{failure}: expected scheme://host:port with scheme nats-leaf, tls, ws or wss")
-    tls, websocket = layers
+    if not host:
+        raise ValueError(f"{failure}: expected scheme://host:port")
+    tls, websocket = _SCHEMES.get(parts.scheme, (False, False))
     return LeafUrl(
         host=host,
         port=LEAF_PORT if port in (None, 0, -1) else port or LEAF_PORT,

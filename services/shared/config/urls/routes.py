@@ -1,6 +1,6 @@
-"""Route and gateway URLs: `nats[-route|-gateway]://[user:password@]host:port`.
+"""Route and gateway URLs: `scheme://[user:password@]host:port`.
 
-`tls://` is also accepted. As in nats-server, only the `tls` block determines whether a connection is encrypted.
+As in nats-server, the scheme has no effect: only the `tls` block determines whether a connection is encrypted.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def _parse(text: str, *, kind: str) -> RouteUrl:
         host, port = parts.hostname, parts.port
     except ValueError:
         raise ValueError(f"error parsing {kind} url [{quote(redact_route_url(text))}]") from None
-    if parts.scheme not in ("nats", "tls", f"nats-{kind}") or not host or port is None:
+    if not host or port is None:
         raise ValueError(f"error parsing {kind} url [{quote(redact_route_url(text))}]: expected nats://host:port")
     return RouteUrl(host=host, port=port, user=unquote(parts.username or ""), password=unquote(parts.password or ""))
 

@@ -29,7 +29,7 @@ def test_path_is_ignored_without_websocket() -> None:
     assert parse_leaf_url("nats://h/x") == parse_leaf_url("nats://h")
 
 
-@pytest.mark.parametrize("text", ["", "http://h", "nats://:1", "nats://u:secret@h:x", "http://u:secret@h"])
+@pytest.mark.parametrize("text", ["", "http://", "nats://:1", "nats://u:secret@h:x", "http://u:secret@"])
 def test_invalid_url_error_omits_password(text: str) -> None:
     with pytest.raises(ValueError, match="error parsing leafnode url") as raised:
         parse_leaf_url(text)
