@@ -8,16 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from msgspec import Struct
 
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.telemetry.release import SERVER_PROGRAM, VERSION_LINE
 from services.shared.wire.quote import quote
-
-if TYPE_CHECKING:
-    from services.shared.config.syntax.includes import ReadFile
 
 _TRUE: Final = frozenset(("1", "t", "T", "true", "TRUE", "True"))
 _FALSE: Final = frozenset(("0", "f", "F", "false", "FALSE", "False"))
@@ -41,9 +38,9 @@ class SendSignal(Struct, frozen=True, kw_only=True):
 
 
 class CheckConfig(Struct, frozen=True, kw_only=True):
-    """Validate a configuration file and exit (`-t`)."""
+    """Validate a configuration file with these flags, and exit (`-t`)."""
 
-    path: str
+    flags: FlagOverrides
 
 
 class Run(Struct, frozen=True, kw_only=True):
@@ -77,20 +74,7 @@ def parse_command_line(arguments: Sequence[str]) -> CommandLine:
         return Run(flags=_build_overrides(values))
     if not values.get("config_file"):
         return build_error_exit("must specify [-c, --config] option to check configuration file syntax")
-    return CheckConfig(path=values["config_file"])
-
-
-def check_config(path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> PrintAndExit:
-    """Return the output and exit code of `-t` for a file. Warnings are treated as errors."""
-    # Imported lazily: only `-t` needs these.
-    from services.shared.config.errors import ConfigError
-    from services.shared.config.load import check_file
-
-    try:
-        digest = check_file(path, environ=environ, read_file=read_file)
-    except ConfigError as error:
-        return build_error_exit(str(error))
-    return PrintAndExit(stderr=f"{SERVER_PROGRAM}: configuration file {path} is valid ({digest})\n")
+    return CheckConfig(flags=_build_overrides(values))
 
 
 def build_error_exit(text: str) -> PrintAndExit:

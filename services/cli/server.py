@@ -1,6 +1,6 @@
 """`natsfleet server`, `up` and the per-role commands: parse the flags, then run a node or print a result and exit.
 
-The engine is never imported here, and the supervisor only when a node is started, because scripts expect `-v`, `-t` and
+The engine is never imported here, and the supervisor only when a node is started, because scripts expect `-v` and
 `--signal` to return immediately.
 """
 
@@ -20,17 +20,19 @@ from services.cli.flags import (
     Run,
     SendSignal,
     build_error_exit,
-    check_config,
     parse_command_line,
 )
 from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.options.node import Options
 from services.shared.process.spawn import ForkedRole
+from services.shared.telemetry.release import SERVER_PROGRAM
 from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.pushed_accounts import StoredJwts
+    from services.shared.config.load import LoadedConfig
+    from services.supervisor.node.roles import RoleSpec
 
 
 def _unchanged(options: Options) -> Options:
@@ -57,6 +59,12 @@ class Invocation(Struct, frozen=True, kw_only=True):
         """Return a copy that applies `adjust` to the loaded options."""
         return replace(self, adjust=adjust)
 
+    def select_roles(self) -> tuple[RoleSpec, ...]:
+        """Return the roles that this command may start."""
+        from services.supervisor.node.roles import ROLES
+
+        return tuple(role for role in ROLES if not self.only_role or role.name == self.only_role)
+
 
 def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
     """Execute a nats-server command line and return the exit code."""
@@ -67,7 +75,7 @@ def run_server(arguments: Sequence[str], invocation: Invocation) -> int:
         case SendSignal():
             return _run_signal_command(command.request)
         case CheckConfig():
-            return _print_output(check_config(command.path, environ=invocation.environ, read_file=read_file))
+            return _print_output(check_config(command.flags, invocation))
         case Run():
             return _run(command.flags, invocation)
         case _:
@@ -110,13 +118,30 @@ def _run_signal_command(request: str) -> int:
     return 0
 
 
-def _run(flags: FlagOverrides, invocation: Invocation) -> int:
-    from services.shared.config.load import load_options
+def check_config(flags: FlagOverrides, invocation: Invocation) -> PrintAndExit:
+    """Return the output and exit code of `-t`. It accepts what would start, so warnings are only printed."""
+    from services.cli.check import check_startup
 
     try:
-        loaded = load_options(
-            flags=flags, environ=invocation.environ, read_file=read_file, read_stored_jwts=read_stored_accounts
-        )
+        loaded = _load(flags, invocation)
+        check_startup(invocation.adjust(loaded.options), roles=invocation.select_roles())
+    except ConfigError as error:
+        return build_error_exit(str(error))
+    verdict = f"{SERVER_PROGRAM}: configuration file {flags.config_file} is valid ({loaded.options.config_digest})"
+    return PrintAndExit(stderr="".join(f"{line}\n" for line in (*loaded.warnings, verdict)))
+
+
+def _load(flags: FlagOverrides, invocation: Invocation) -> LoadedConfig:
+    from services.shared.config.load import load_options
+
+    return load_options(
+        flags=flags, environ=invocation.environ, read_file=read_file, read_stored_jwts=read_stored_accounts
+    )
+
+
+def _run(flags: FlagOverrides, invocation: Invocation) -> int:
+    try:
+        loaded = _load(flags, invocation)
         options = invocation.adjust(loaded.options)
         _validate_start(options)
     except ConfigError as error:
@@ -176,7 +201,6 @@ def _run_node(options: Options, reload_config: ReloadFunction, invocation: Invoc
     from services.shared.process.fast_exit import exit_immediately
     from services.shared.process.title import read_arguments, set_arguments
     from services.supervisor.app import LaunchConfig, run_node
-    from services.supervisor.node.roles import ROLES
 
     visible = read_arguments()
     redacted = redact_arguments(visible)
@@ -187,7 +211,7 @@ def _run_node(options: Options, reload_config: ReloadFunction, invocation: Invoc
         reload_config=reload_config,
         program=invocation.program,
         argv=tuple(redact_arguments(invocation.argv)),
-        roles=tuple(role for role in ROLES if not invocation.only_role or role.name == invocation.only_role),
+        roles=invocation.select_roles(),
         preforked=invocation.preforked,
         is_separate=bool(invocation.only_role),
     )

@@ -10,6 +10,7 @@ import re
 import subprocess
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -20,11 +21,12 @@ from services.cli.flags import (
     Run,
     SendSignal,
     build_error_exit,
-    check_config,
     parse_command_line,
 )
+from services.cli.server import Invocation, check_config
 from services.shared.config.errors import ConfigError
 from services.shared.config.load import load_options
+from tests.kit.config_files import check_syntax
 from tests.kit.config_tables import FILE, TABLES, Row, rows, tls_files
 from tests.kit.servers import find_nats_server
 
@@ -59,19 +61,6 @@ def _check_with_nats_server(text: str, *, folder: Path, number: int, environ: Ma
     _, stderr, code = _run(["-t", "-c", file], folder=folder, environ=environ)
     report = stderr.removeprefix("nats-server: ").rstrip("\n").replace(file, FILE)
     return f"valid {report.rpartition('(')[2].rstrip(')')}" if code == 0 else report
-
-
-def _check_with_natsfleet(text: str, *, files: Mapping[str, bytes], environ: Mapping[str, str] | None = None) -> str:
-    def read_file(path: str) -> bytes:
-        if path == FILE:
-            return text.encode("utf-8", "surrogateescape")
-        if path not in files:
-            raise FileNotFoundError(2, "No such file or directory", path)
-        return files[path]
-
-    result = check_config(FILE, environ=environ or {}, read_file=read_file)
-    report = result.stderr.removeprefix("nats-server: ").rstrip("\n")
-    return f"valid {report.rpartition('(')[2].rstrip(')')}" if result.code == 0 else report
 
 
 def _lines(report: str, *, with_position: bool) -> list[str]:
@@ -118,7 +107,7 @@ def test_digests_match_nats_server(table: str, folder: Path) -> None:
         real = list(
             pool.map(lambda pair: _check_with_nats_server(pair[1].text, folder=folder, number=pair[0]), numbered)
         )
-    assert [_check_with_natsfleet(row.text, files=tls_files()) for row in accepted] == real
+    assert [check_syntax(row.text, files=tls_files()) for row in accepted] == real
 
 
 @pytest.mark.parametrize(
@@ -138,7 +127,7 @@ def test_digests_match_nats_server(table: str, folder: Path) -> None:
 def test_digest_matches_for_all_value_types(text: str, folder: Path) -> None:
     real = _check_with_nats_server(text, folder=folder, number=0)
     assert real.startswith("valid")
-    assert _check_with_natsfleet(text, files={}) == real
+    assert check_syntax(text, files={}) == real
 
 
 @pytest.mark.parametrize(
@@ -158,7 +147,7 @@ def test_digest_matches_for_all_value_types(text: str, folder: Path) -> None:
     ],
 )
 def test_environment_variables_match_nats_server(text: str, environ: dict[str, str], folder: Path) -> None:
-    assert _check_with_natsfleet(text, files={}, environ=environ) == _check_with_nats_server(
+    assert check_syntax(text, files={}, environ=environ) == _check_with_nats_server(
         text, folder=folder, number=0, environ=environ
     )
 
@@ -193,7 +182,7 @@ def test_includes_match_nats_server(text: str, files: dict[str, str], tmp_path: 
         path.parent.mkdir(exist_ok=True)
         path.write_text(content, encoding="utf-8")
     encoded = {name: content.encode() for name, content in files.items()}
-    assert _check_with_natsfleet(text, files=encoded) == _check_with_nats_server(text, folder=tmp_path, number=0)
+    assert check_syntax(text, files=encoded) == _check_with_nats_server(text, folder=tmp_path, number=0)
 
 
 COMMAND_LINES = [
@@ -218,7 +207,6 @@ COMMAND_LINES = [
     "-t -c",
     "-t -c nope.conf",
     "-t -c good.conf",
-    "-t -c warn.conf",
     "-t -c bad.conf",
     "-c nope.conf",
     "---p 5",
@@ -249,8 +237,6 @@ COMMAND_LINES = [
     "-v foo",
     "foo -v",
     "-t -c good.conf -zzz",
-    "-t -c good.conf --tls",
-    "-t -c warn.conf -p 5",
     "--no_advertise maybe",
     "--connect_retries x",
     "-DV=maybe -t",
@@ -272,8 +258,9 @@ def _run_natsfleet(arguments: list[str], folder: Path) -> tuple[str, str, int]:
     match parse_command_line(arguments):
         case PrintAndExit() as result:
             pass
-        case CheckConfig(path=path):
-            result = check_config(path, environ={}, read_file=read_file)
+        case CheckConfig(flags=flags):
+            with chdir(folder):
+                result = check_config(flags, Invocation(program="nats-server", argv=arguments, environ={}))
         case Run(flags=flags):
             try:
                 load_options(flags=flags, environ={}, read_file=read_file)
@@ -289,7 +276,6 @@ def _run_natsfleet(arguments: list[str], folder: Path) -> tuple[str, str, int]:
 @pytest.mark.parametrize("line", COMMAND_LINES)
 def test_command_line_result_matches_nats_server(line: str, folder: Path) -> None:
     (folder / "good.conf").write_text("port: -1\nhost: 127.0.0.1\n", encoding="utf-8")
-    (folder / "warn.conf").write_text("port: -1\nhost: 127.0.0.1\nping_interval: 5\n", encoding="utf-8")
     (folder / "bad.conf").write_text("port: -1\nfoo: 1\n", encoding="utf-8")
     ours = _run_natsfleet(line.split(), folder)
     real = _run(line.split(), folder=folder)

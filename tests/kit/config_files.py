@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
 from services.shared.config.load import LoadedConfig, load_options
 from services.shared.config.options.node import Options
@@ -36,6 +37,15 @@ def load(
     return load_options(
         flags=overrides, environ=environ or {}, read_file=make_file_reader({FILE: text, **(files or {})})
     )
+
+
+def check_syntax(text: str, *, files: Mapping[str, str | bytes], environ: Mapping[str, str] | None = None) -> str:
+    """Check what `nats-server -t` checks, and return `valid DIGEST` or the report. Warnings count as errors."""
+    try:
+        loaded = load(text, files=files, environ=environ)
+    except ConfigError as error:
+        return str(error).rstrip("\n")
+    return "\n".join(loaded.warnings) or f"valid {loaded.options.config_digest}"
 
 
 def options(text: str, **more: Mapping[str, str | bytes]) -> Options:

@@ -18,7 +18,7 @@ class FileError(ConfigError):
 
 
 class ValidationError(ConfigError):
-    """Options conflict. Checked at startup and on reload, but not by `-t`."""
+    """Options conflict. Checked at startup, on reload and by `-t`."""
 
 
 class Position(NamedTuple):
@@ -33,7 +33,7 @@ class Position(NamedTuple):
 
 
 class InvalidOptionsError(ConfigError):
-    """All errors and warnings for a file. Warnings alone fail `-t` but do not prevent startup."""
+    """All errors and warnings for a file. Warnings alone do not prevent startup."""
 
     def __init__(self, *, warnings: tuple[str, ...], errors: tuple[str, ...]) -> None:
         super().__init__(warnings, errors)

@@ -1,7 +1,7 @@
 """Loads a node's options from flags, the environment and the config file.
 
-Startup uses `load_options`, reload uses `reload_options`, and `-t` uses `check_file`. The caller checks for conflicting
-options afterwards with `validation`.
+Startup and `-t` use `load_options`, and reload uses `reload_options`. The caller checks for conflicting options
+afterwards with `validation`.
 """
 
 from __future__ import annotations
@@ -74,17 +74,6 @@ def reload_options(
     return load_options(
         flags=flags_for_reload(flags), environ=environ, read_file=read_file, read_stored_jwts=read_stored_jwts
     )
-
-
-def check_file(path: str, *, environ: Mapping[str, str], read_file: ReadFile) -> str:
-    """Check a config file and return its digest.
-
-    Raise FileError, ParseError or InvalidOptionsError. Warnings count as errors.
-    """
-    loaded, diagnostics = _read(path, environ=environ, read_file=read_file, read_stored_jwts=no_stored_jwts)
-    if diagnostics is not None:
-        raise diagnostics
-    return loaded.config_digest
 
 
 def _load_file(

@@ -1,6 +1,6 @@
-"""Checks for conflicting options, run at startup and before a reload.
+"""Checks for conflicting options, run at startup, before a reload and by `-t`.
 
-As in nats-server, `-t` does not run them. They inspect only the options, not ports or directories.
+They inspect only the options, not ports or directories.
 """
 
 from __future__ import annotations
@@ -349,9 +349,9 @@ def _check_header(header: str, value: str) -> None:
 
 
 def _check_advertised(prefix: str, address: str) -> None:
-    """Check that an advertised address is a host or `host:port`."""
+    """Check that an advertised address is a host or `host:port`. Port -1 stands for the listener's port."""
     split = split_host_port(address) if address else None
-    if split is None or not split[1] or split[1].isdecimal():
+    if split is None or not split[1] or split[1].removeprefix("-").isdecimal():
         return
     raise ValidationError(f"{prefix.replace('%s', address)}strconv.Atoi: parsing {quote(split[1])}: invalid syntax")
 

@@ -8,10 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.cli.flags import FLAGS, CheckConfig, PrintAndExit, Run, SendSignal, check_config, parse_command_line
+from services.cli.flags import FLAGS, CheckConfig, PrintAndExit, Run, SendSignal, parse_command_line
 from services.cli.usage import USAGE, build_tls_help
 from services.shared.config.flags.overrides import FlagOverrides
-from tests.kit.config_files import make_file_reader
 
 
 def _run(line: str) -> FlagOverrides:
@@ -115,21 +114,8 @@ def test_signal_flag_precedence() -> None:
 
 class TestCheck:
     def test_t_flag_checks_config(self) -> None:
-        assert parse_command_line(["-t", "-c", "f", "-p", "5"]) == CheckConfig(path="f")
-
-    def test_valid_config_prints_digest(self) -> None:
-        result = check_config("f.conf", environ={}, read_file=make_file_reader({"f.conf": "port: 4222"}))
-        digest = "sha256:797533ebd0dfba7d34a0f9337ecf147e442871f48ddfd07ed751575a5737267e"
-        assert result == PrintAndExit(stderr=f"nats-server: configuration file f.conf is valid ({digest})\n")
-
-    def test_errors_end_with_blank_line(self) -> None:
-        result = check_config("f.conf", environ={}, read_file=make_file_reader({"f.conf": "a: 1, b: 2"}))
-        assert result.stderr == 'nats-server: f.conf:1:0: unknown field "a"\nf.conf:1:6: unknown field "b"\n\n'
-        assert result.code == 1
-
-    def test_conflicting_options_are_not_checked(self) -> None:
-        assert (
-            check_config("f", environ={}, read_file=make_file_reader({"f": "max_payload: 2, max_pending: 1"})).code == 0
+        assert parse_command_line(["-t", "-c", "f", "-p", "5"]) == CheckConfig(
+            flags=FlagOverrides(config_file="f", port=5)
         )
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from services.shared.config.errors import FileError, InvalidOptionsError, ParseError, ValidationError
+from services.shared.config.errors import FileError, ValidationError
 from services.shared.config.flags.overrides import KEPT_ON_RELOAD, FlagOverrides, flags_for_reload
-from services.shared.config.load import check_file, load_options, reload_options
+from services.shared.config.load import load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsCertificate
 from tests.kit.config_files import FILE, load, make_file_reader
@@ -95,13 +95,5 @@ class TestReload:
 
 def test_missing_file_error_includes_path() -> None:
     with pytest.raises(FileError) as raised:
-        check_file("nope.conf", environ={}, read_file=make_file_reader({}))
+        load_options(flags=FlagOverrides(config_file="nope.conf"), environ={}, read_file=make_file_reader({}))
     assert str(raised.value) == "open nope.conf: no such file or directory"
-
-
-def test_check_file_fails_on_warnings() -> None:
-    assert check_file(FILE, environ={}, read_file=make_file_reader({FILE: "port: 4222"})).startswith("sha256:797533eb")
-    with pytest.raises(InvalidOptionsError):
-        check_file(FILE, environ={}, read_file=make_file_reader({FILE: "ping_interval: 5"}))
-    with pytest.raises(ParseError):
-        check_file(FILE, environ={}, read_file=make_file_reader({FILE: "port: [1"}))

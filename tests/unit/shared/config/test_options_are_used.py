@@ -55,7 +55,6 @@ USED_DURING_LOAD = {
     "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
     "Options.ignored_options": "holds warnings for the log; set by no option",
     "Options.tls_from_flags": "refuses a reload",
-    "Options.config_digest": "identifies the file; set by no option",
 }
 """Fields consumed while the configuration is loaded."""
 

@@ -6,22 +6,19 @@ import pytest
 
 from services.shared.config.errors import ConfigError
 from services.shared.config.flags.overrides import FlagOverrides
-from services.shared.config.load import check_file, load_options, reload_options
+from services.shared.config.load import load_options, reload_options
 from services.shared.config.options.node import Options
 from services.shared.config.reload.diff import ReloadAccepted, ReloadRejected, diff_options
 from services.shared.config.validation import validate_options
-from tests.kit.config_files import make_file_reader
+from tests.kit.config_files import check_syntax, make_file_reader
 from tests.kit.config_tables import FILE, TABLES, ReloadRow, Row, reload_rows, rows, tls_files
 
 ALWAYS_LOGGED = ("Reloaded: authorization users", "Reloaded: accounts")
 
 
 def _outcome(row: Row) -> str:
-    try:
-        check_file(FILE, environ={}, read_file=make_file_reader({FILE: row.text, **tls_files()}))
-    except ConfigError as error:
-        return str(error).rstrip("\n")
-    return "valid"
+    report = check_syntax(row.text, files=tls_files())
+    return "valid" if report.startswith("valid ") else report
 
 
 @pytest.mark.parametrize("table", TABLES)

@@ -1,0 +1,53 @@
+"""`-t`: the checks of startup that depend only on the configuration. Nothing is created, bound or dialed."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from itertools import combinations
+from typing import Final
+
+from services.shared.config.errors import ValidationError
+from services.shared.config.options.node import Options
+from services.shared.config.validation import validate_options
+from services.shared.process.node_identity import make_identity
+from services.shared.process.role_plan import ROUTER_ROLE, RolePlan
+from services.supervisor.node.plan import NodePlan, PlanError, plan_node
+from services.supervisor.node.roles import RoleSpec
+
+_ALL_INTERFACES: Final = frozenset(("", "0.0.0.0", "::"))
+
+
+def check_startup(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
+    """Raise ValidationError if these roles would not start with the options."""
+    try:
+        plan = plan_node(options, roles=roles)
+    except PlanError as error:
+        raise ValidationError(str(error)) from None
+    validate_options(options)
+    _check_distinct_addresses(plan)
+    if any(role.name == ROUTER_ROLE for role in plan.roles):
+        _check_router(options, plan)
+
+
+def _check_distinct_addresses(plan: NodePlan) -> None:
+    for first, second in combinations(plan.listeners, 2):
+        shares_host = first.host == second.host or not _ALL_INTERFACES.isdisjoint((first.host, second.host))
+        if shares_host and first.port == second.port > 0:
+            raise ValidationError(f"the {first.name} and {second.name} listeners both use port {first.port}")
+
+
+def _check_router(options: Options, plan: NodePlan) -> None:
+    role_plan = RolePlan(
+        role=ROUTER_ROLE,
+        options=options,
+        identity=make_identity(server_name=options.server_name),
+        sockets={},
+        ports={listener.name: max(listener.port, 1) for listener in plan.listeners},
+        node_pid=0,
+        started_ns=0,
+    )
+    try:
+        # Imported by name, like a role. It loads the engine, which is safe because this process never forks.
+        import_module("services.router.dry_run").check_plan(role_plan)
+    except ValueError as error:
+        raise ValidationError(str(error)) from None

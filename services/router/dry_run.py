@@ -1,0 +1,39 @@
+"""Compiles everything that a router compiles at startup, without starting the engine or opening a socket. For `-t`."""
+
+from __future__ import annotations
+
+from services.router.auth.directory import SYNTHETIC_SECRET_CHARS, ListenerKind
+from services.router.cluster.gateways import build_gateway_identity, gateway_layers
+from services.router.config.compiler import (
+    compile_router_config,
+    enabled_cluster,
+    enabled_gateway,
+    initial_advertised_cluster,
+)
+from services.router.leafnodes.setup import compile_leafnode_config
+from services.router.listeners.config import compile_listener_config
+from services.shared.cluster.routes.engine_transport import build_route_layers
+from services.shared.process.role_plan import WEBSOCKET_LISTENER, RolePlan
+
+
+def check_plan(plan: RolePlan) -> None:
+    """Raise ValueError if a router would fail to start with these options."""
+    options = plan.options
+    config = compile_router_config(
+        options,
+        identity=plan.identity,
+        ports=plan.ports,
+        synthetic_secret="A" * SYNTHETIC_SECRET_CHARS,
+        git_commit=plan.git_commit,
+        advertised=initial_advertised_cluster(options, plan.identity),
+    )
+    compile_listener_config(options, ListenerKind.CLIENT)
+    if WEBSOCKET_LISTENER in plan.ports:
+        compile_listener_config(options, ListenerKind.WEBSOCKET)
+    if (cluster := enabled_cluster(options)) is not None:
+        build_route_layers(cluster)
+    if (gateway := enabled_gateway(options)) is not None:
+        gateway_layers(gateway)
+        build_gateway_identity(options, gateway, identity=plan.identity, ports=plan.ports)
+    if options.leafnodes is not None:
+        compile_leafnode_config(plan, options, config.directory)
