@@ -14,6 +14,7 @@ from urllib.parse import unquote, urlsplit
 import nats.errors
 from nats.aio.client import Client, RawCredentials
 
+from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.tools.command import CommandError, progress
 
 _FILES: Final = {
@@ -50,8 +51,21 @@ def _split_credentials(url: str) -> list[str]:
 
 
 def _read_text(path: str) -> str:
-    """Read a file, dropping a byte order mark and the whitespace around each line."""
-    return "".join(f"{line.strip()}\n" for line in Path(path).read_text(encoding="utf-8-sig").splitlines())
+    try:
+        return decode_trimmed_lines(Path(path).read_bytes())
+    except TextEncodingError as error:
+        raise TextEncodingError(f"{path}: {error}") from None
+
+
+def _build_tls_context(*, ca: str | None, cert: str | None, key: str | None) -> ssl.SSLContext:
+    context = ssl.create_default_context(cadata=_read_text(ca).encode("ascii", "ignore").decode() if ca else None)
+    if cert:
+        # `ssl` loads a key only from a path. An anonymous file keeps the decoded key off the disk.
+        with open(os.memfd_create("client certificate"), "w", encoding="utf-8") as pair:
+            pair.write(_read_text(cert) + (_read_text(key) if key else ""))
+            pair.flush()
+            context.load_cert_chain(f"/proc/self/fd/{pair.fileno()}")
+    return context
 
 
 @asynccontextmanager
@@ -69,9 +83,7 @@ async def connect(urls: str, options: Mapping[str, str | None], prefix: str = ""
     try:
         tls = None
         if files["ca"] or files["cert"] or urlsplit(redacted).scheme == "tls":
-            tls = ssl.create_default_context(cafile=files["ca"])
-            if files["cert"]:
-                tls.load_cert_chain(files["cert"], files["key"])
+            tls = _build_tls_context(ca=files["ca"], cert=files["cert"], key=files["key"])
         await client.connect(
             redacted.split(","),
             name="natsfleet",
@@ -81,7 +93,7 @@ async def connect(urls: str, options: Mapping[str, str | None], prefix: str = ""
             user=login[0] if len(login) == 2 else None,
             password=login[1] if len(login) == 2 else None,
             user_credentials=RawCredentials(_read_text(files["creds"])) if files["creds"] else None,
-            nkeys_seed_str=_read_text(files["nkey"]) if files["nkey"] else None,
+            nkeys_seed_str=_read_text(files["nkey"]).strip() if files["nkey"] else None,
             connect_timeout=5,
             reconnect_time_wait=1,
             max_reconnect_attempts=1,

@@ -244,7 +244,7 @@ class RemoteConnector:
         path = self.remote.credentials
         if not path:
             return Secret(seed=self.remote.nkey_seed) if self.remote.nkey_seed else None
-        with open(path, encoding="utf-8") as file:
+        with open(path, "rb") as file:
             return parse_credentials(file.read(), path=path)
 
     async def _run_handshake(

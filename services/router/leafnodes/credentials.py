@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from services.router.leafnodes.protocol import ConnectCredentials
 from services.shared.config.urls.leafnodes import LeafUrl
+from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.nkeys import public_key, sign
 from services.shared.telemetry.redaction import repr_without
 
@@ -30,9 +31,12 @@ class Secret(Struct, frozen=True, kw_only=True):
     __repr__ = repr_without("seed", "jwt")
 
 
-def parse_credentials(text: str, *, path: str) -> Secret:
+def parse_credentials(raw: bytes, *, path: str) -> Secret:
     """Extract the JWT and seed from a creds file. Raise MalformedCredentialsError on failure."""
-    blocks = _BLOCK.findall(text)
+    try:
+        blocks = _BLOCK.findall(decode_trimmed_lines(raw))
+    except TextEncodingError as error:
+        raise MalformedCredentialsError(f'LeafNode Remote Credentials file "{path}" malformed: {error}') from None
     if len(blocks) < 2:
         raise MalformedCredentialsError(f'LeafNode Remote Credentials file "{path}" malformed')
     if not _SEED.match(blocks[1]):

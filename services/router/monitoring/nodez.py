@@ -10,6 +10,7 @@ import msgspec
 
 from services.router.monitoring.sources import MonitoringSources
 from services.shared.config.options.node import Options
+from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import extract_jwt, verify_jwt
 from services.shared.process.node_usage import node_usage
@@ -67,7 +68,8 @@ def file_expiries(options: Options) -> Iterator[Expiry]:
             yield Expiry("operator_jwt", claims.name or claims.subject, claims.expires_s)
     for path in {remote.credentials for remote in remotes} - {""}:
         with suppress(OSError, ValueError, ClaimsError):
-            if expires_s := verify_jwt(extract_jwt(Path(path).expanduser().read_text()), "user").expires_s:
+            token = extract_jwt(decode_trimmed_lines(Path(path).expanduser().read_bytes()))
+            if expires_s := verify_jwt(token, "user").expires_s:
                 yield Expiry("leafnode_jwt", path, expires_s)
     blocks = (options, options.cluster, options.gateway, options.leafnodes, options.websocket, *remotes)
     for tls in (block.tls for block in blocks if block is not None and block.tls is not None):
@@ -77,7 +79,9 @@ def file_expiries(options: Options) -> Iterator[Expiry]:
             with suppress(OSError, ValueError):
                 not_after = [
                     certificate.not_valid_after_utc
-                    for certificate in load_pem_x509_certificates(Path(path).read_bytes())
+                    for certificate in load_pem_x509_certificates(
+                        decode_trimmed_lines(Path(path).read_bytes()).encode()
+                    )
                 ]
                 # A chain expires with its earliest certificate, a CA bundle with its latest.
                 yield Expiry("certificate", path, (max if path == tls.ca_file else min)(not_after).timestamp())

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from services.shared.files.atomic_write import write_atomically
+from services.shared.files.text import decode_trimmed_lines
 from services.shared.identity import nkeys
 
 
@@ -26,7 +27,7 @@ class SecretsDirectory:
         """Return a file's contents, generating them on first use."""
         if not (self._path / name).exists():
             self.write(name, generate())
-        return (self._path / name).read_text(encoding="utf-8-sig").strip()
+        return decode_trimmed_lines((self._path / name).read_bytes()).strip()
 
     def password(self, name: str) -> str:
         """Return the named password, generating it on first use."""

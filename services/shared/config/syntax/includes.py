@@ -10,6 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from services.shared.config.errors import FileError, ParseError, describe_os_error
+from services.shared.files.text import TextEncodingError, decode_text
 
 DEPTH_MAX: Final = 32
 FILES_MAX: Final = 1_000
@@ -19,11 +20,13 @@ ReadFile = Callable[[str], bytes]
 
 
 def read_text(path: str, read_file: ReadFile) -> str:
-    """Read a file, preserving invalid UTF-8 as surrogates. Raise FileError on failure."""
+    """Read a UTF-8 or UTF-16 file, preserving invalid UTF-8 as surrogates. Raise FileError on failure."""
     try:
-        return read_file(path).decode("utf-8", "surrogateescape")
+        return decode_text(read_file(path), keep_invalid_bytes=True)
     except OSError as error:
         raise FileError(describe_os_error(error, path)) from error
+    except TextEncodingError as error:
+        raise FileError(f"read {path}: {error}") from None
 
 
 def resolve(included: str, *, parent: str) -> str:

@@ -38,9 +38,10 @@ def test_url_password_or_token() -> None:
     assert build_credentials(parse_leaf_url("h:1"), None, nonce="n") == ConnectCredentials()
 
 
-@pytest.mark.parametrize("text", [FILE, FILE.replace("\n", "\r\n")])
-def test_creds_file_yields_jwt_and_signature(text: str) -> None:
-    secret = parse_credentials(text, path="f")
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", " \t\r\n"])
+def test_creds_file_yields_jwt_and_signature(line_end: str, encoding: str) -> None:
+    secret = parse_credentials(FILE.replace("\n", line_end).encode(encoding), path="f")
     assert secret == Secret(seed=SEED, jwt="eyJ0.eyJq.c2ln")
     credentials = build_credentials(parse_leaf_url("h"), secret, nonce="challenge")
     signature = base64.urlsafe_b64decode(credentials.sig + "==")
@@ -56,5 +57,5 @@ def test_seed_without_jwt_sends_nkey() -> None:
 @pytest.mark.parametrize("text", ["", "eyJ0.eyJq.c2ln", FILE.partition("***")[0], FILE.replace(SEED, "eyJ0")])
 def test_malformed_creds_error_hides_contents(text: str) -> None:
     with pytest.raises(MalformedCredentialsError) as raised:
-        parse_credentials(text, path="some/file")
+        parse_credentials(text.encode(), path="some/file")
     assert 'LeafNode Remote Credentials file "some/file"' in str(raised.value) and "eyJ" not in str(raised.value)
