@@ -43,6 +43,8 @@ def validate_options(options: Options) -> None:
     if options.operators.enabled:
         _check_operators(options)
     check_callout(options)
+    if options.fleet.account_server is not None and not (options.operators.enabled and options.operators.is_full):
+        raise ValidationError("fleet account_server needs an operator and a resolver of type full")
     _check_no_auth_user(options.no_auth_user, options)
     _check_system_account(options)
     if options.websocket is not None and options.websocket.port:

@@ -15,6 +15,7 @@ from services.shared.config.units import SECOND
 from services.shared.telemetry.redaction import repr_without
 
 if TYPE_CHECKING:
+    from services.shared.config.options.account_server import AccountServerOptions
     from services.shared.config.options.accounts import AccountOptions
     from services.shared.config.options.authorization import ProxiesOptions
     from services.shared.config.options.cluster import ClusterOptions
@@ -89,6 +90,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """Switch to the newest stored format as soon as all nodes can read it."""
     monitor_hub: bool = False
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
+    account_server: AccountServerOptions | None = None
+    """The resolver's HTTP listener."""
 
     __repr__ = repr_without("client_token")
 

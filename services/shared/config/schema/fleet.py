@@ -7,6 +7,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from services.shared.config.nested_fields import apply_fields
+from services.shared.config.options.account_server import AccountServerOptions
 from services.shared.config.options.node import FleetOptions, LinkAddress, RoleLinkOptions
 from services.shared.config.schema.rules import Entry, boolean, go_type, integer, read_block, string, table
 from services.shared.wire.quote import quote
@@ -21,6 +22,12 @@ def parse_fleet(entry: Entry) -> FleetOptions:
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"Expected fleet to be a map, got {go_type(entry.value.data)}")
     return apply_fields(FleetOptions(), read_block(entry.value.data, _RULES, entry.context))
+
+
+def _account_server(entry: Entry) -> AccountServerOptions:
+    from services.shared.config.schema.account_server import parse_account_server  # Lazy import: rarely used.
+
+    return parse_account_server(entry)
 
 
 def _client_token(entry: Entry) -> str:
@@ -96,4 +103,5 @@ _RULES: Final = table(
     ("auto_finalize", "auto_finalize", boolean),
     ("monitor_hub", "monitor_hub", boolean),
     ("role_link", "role_link", _role_link),
+    ("account_server", "account_server", _account_server),
 )
