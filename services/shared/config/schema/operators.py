@@ -13,6 +13,7 @@ from services.shared.config.nested_fields import Fields
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.schema.rules import Entry, go_type
 from services.shared.config.syntax.parser import Value
+from services.shared.files.text import TextEncodingError, decode_trimmed_lines
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import Claims, extract_jwt, get_claim, get_strings, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
@@ -145,9 +146,11 @@ def _token(text: str, entry: Entry) -> str:
     if text.startswith(_INLINE):
         return text
     try:
-        return extract_jwt(entry.context.read_file(text).decode("utf-8", "replace"))
+        return extract_jwt(decode_trimmed_lines(entry.context.read_file(text)))
     except OSError as error:
         raise entry.error(f"error parsing operator JWT: {describe_os_error(error, text)}") from None
+    except TextEncodingError as error:
+        raise entry.error(f"error parsing operator JWT: read {text}: {error}") from None
 
 
 def _issuer_keys(claims: Claims) -> tuple[str, ...]:
