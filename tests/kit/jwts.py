@@ -54,6 +54,16 @@ class Issuer:
         signed = f"{_encode_segment(header or HEADER)}.{_encode_segment(payload)}"
         return f"{signed}.{self.sign(signed)}"
 
+    def issue_v1(self, subject: str, claims: dict[str, Any], **top_level: Any) -> str:
+        """Issue a version 1 JWT from version 2 `claims`. Its signature covers only the payload."""
+        nats = {name: value for name, value in claims.items() if name != "version"}
+        moved = {name: nats.pop(name) for name in ("type", "tags", "issuer_account") if name in nats}
+        if "kind" in nats:
+            nats["type"] = nats.pop("kind")
+        payload = {"iat": int(time.time()), "iss": self.public, "sub": subject, **moved, **top_level, "nats": nats}
+        signed = _encode_segment(payload)
+        return f"{_encode_segment({'typ': 'jwt', 'alg': 'ed25519'})}.{signed}.{self.sign(signed)}"
+
 
 def _encode_segment(value: dict[str, Any]) -> str:
     return base64.urlsafe_b64encode(json.dumps(value).encode()).decode().rstrip("=")

@@ -121,7 +121,8 @@ class ConnectionEndpoints:
         view = self._connection(request.requester.cid)
         if view is None:
             return None  # already closed
-        return user_info(self._sources.metadata(view), self._sources.connect_handler.config.directory)
+        sources = self._sources
+        return user_info(sources.metadata(view), sources.connect_handler.config.directory, now_ns=sources.wall_ns())
 
     def _kick(self, request: Request) -> object:
         cid = request.options.get("cid", 0)

@@ -53,7 +53,6 @@ USED_DURING_LOAD = {
     "TlsOptions.certificates_listed": "selects the format of certificate errors",
     "TlsOptions.files_digest": "detects renewed certificates on reload",
     "FleetOptions.monitor_hub": "acts on monitoring alone: which servers a view lists",
-    "Options.ignored_options": "holds warnings for the log; set by no option",
     "Options.tls_from_flags": "refuses a reload",
 }
 """Fields consumed while the configuration is loaded."""
