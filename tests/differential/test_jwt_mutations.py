@@ -6,6 +6,7 @@ JWT_MUTATIONS sets the number of tokens per test.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 from random import Random
@@ -13,7 +14,7 @@ from random import Random
 import pytest
 
 from tests.kit.jetstream import JetStreamClient
-from tests.kit.jwt_mutations import decode_segment, mutate_claims, resign
+from tests.kit.jwt_mutations import describe_change, mutate_claims, resign
 from tests.kit.jwt_samples import EXPORTER, EXPORTER_JWT, OPERATOR, SYSTEM, USER, sample_account, sample_users
 from tests.kit.jwts import Issuer, full_resolver_config, user_jwt
 from tests.kit.raw_client import raw_client
@@ -21,6 +22,8 @@ from tests.kit.servers import Server, ServerKind, running_server
 
 COUNT = int(os.environ.get("JWT_MUTATIONS", "300"))
 CONFIG = full_resolver_config(OPERATOR, SYSTEM, more='timeout: "20ms"')
+FLOAT_OVERFLOW = re.compile(r"/template/.*=-?92233720368547758")
+"""nats-server passes a scope through floating point, and so rejects integers at the ends of the 64-bit range."""
 
 
 class Target:
@@ -60,11 +63,14 @@ async def test_mutated_users(targets: list[Target]) -> None:
     random, account, (ours, theirs) = Random(4), Issuer("account"), targets
     for target in targets:
         await target.push(sample_account(account))
-    users = sample_users(account)
-    tokens = [resign(mutate_claims(token, random), signer) for token, signer in random.choices(users, k=COUNT)]
-    admitted = [token for token in tokens if await ours.admits(token)]
-    assert 0 < len(admitted) < COUNT
-    assert [decode_segment(token.split(".")[1]) for token in admitted if not await theirs.admits(token)] == []
+    admitted, wrong = 0, []
+    for valid, signer in random.choices(sample_users(account), k=COUNT):
+        token = resign(mutate_claims(valid, random), signer)
+        if await ours.admits(token):
+            admitted += 1
+            wrong += [] if await theirs.admits(token) else [describe_change(valid, token)]
+    assert 0 < admitted < COUNT
+    assert not wrong, "\n".join(sorted(wrong))
 
 
 async def test_mutated_accounts(targets: list[Target]) -> None:
@@ -72,14 +78,13 @@ async def test_mutated_accounts(targets: list[Target]) -> None:
     admitted, wrong = 0, []
     for _ in range(COUNT):
         account = Issuer("account")
-        token, (user, _) = (
-            resign(mutate_claims(sample_account(account), random), OPERATOR),
-            random.choice(sample_users(account)),
-        )
+        valid, (user, _) = sample_account(account), random.choice(sample_users(account))
+        token = resign(mutate_claims(valid, random), OPERATOR)
         await ours.push(token)
         if await ours.admits(user):
             admitted += 1
             await theirs.push(token)
-            wrong += [] if await theirs.admits(user) else [decode_segment(token.split(".")[1])]
+            change = describe_change(valid, token)
+            wrong += [] if await theirs.admits(user) or FLOAT_OVERFLOW.search(change) else [change]
     assert 0 < admitted < COUNT
-    assert wrong == []
+    assert not wrong, "\n".join(sorted(wrong))

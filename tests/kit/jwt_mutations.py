@@ -64,6 +64,20 @@ def resign(token: str, signer: Issuer, **claims: Any) -> str:
     return f"{signed}.{signer.sign(signed)}"
 
 
+def describe_change(token: str, mutated: str) -> str:
+    """Name the claims of `mutated` that differ from `token`, for a failure message."""
+    before, after = (set(_leaves(decode_segment(text.split(".")[1]), "")) for text in (token, mutated))
+    return ", ".join(sorted(after - before)) or f"without {min(before - after, default='')}"
+
+
+def _leaves(value: Any, path: str):
+    if not value or not isinstance(value, dict | list):
+        yield f"{path}={json.dumps(value)[:30]}"
+        return
+    for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+        yield from _leaves(item, f"{path}/{key}")
+
+
 def _places(value: Any):
     for key, item in value.items() if isinstance(value, dict) else enumerate(value):
         yield value, key

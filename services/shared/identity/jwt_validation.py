@@ -13,6 +13,7 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from msgspec import Struct
 
+from services.shared.identity.claim_types import check_claim_types
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.nkeys import KeyKind, decode_raw_url, is_public
 from services.shared.wire.quote import quote
@@ -142,6 +143,7 @@ def verify_jwt(token: str, kind: str) -> Claims:
         raise ClaimsError(f"claim failed V{1 if is_v1 else 2} signature verification")
     if not any(is_public(issuer, allowed) for allowed in _ISSUERS[kind]):
         raise ClaimsError(f"unable to validate expected prefixes - {quote(issuer[:1])} cannot issue {kind} claims")
+    check_claim_types(payload, nats, kind=kind)
     return Claims(
         subject=get_claim(payload, "sub", str),
         issuer=issuer,
@@ -213,15 +215,16 @@ def _reject_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not a valid JSON number")
 
 
-def _lower_names(value: Any, *, is_map: bool = False) -> Any:
-    """Lower-case all claim names. nats-server ignores their case, so a `Deny` list must not be overlooked."""
+def _lower_names(value: Any, *, parent: str = "") -> Any:
+    """Lower-case the claim names whose case nats-server ignores, so that a `Deny` list is not overlooked."""
     if type(value) is list:
-        return [_lower_names(item) for item in value]
+        return [_lower_names(item, parent=parent) for item in value]
     if type(value) is not dict:
         return value
-    if is_map:
+    if parent in _MAPS:
         return {key: _lower_names(item) for key, item in value.items()}
-    return {name.lower(): _lower_names(item, is_map=name.lower() in _MAPS) for name, item in value.items()}
+    lowered = {name.lower(): _lower_names(item, parent=name.lower()) for name, item in value.items()}
+    return lowered | {"kind": value.get("kind")} if parent == "signing_keys" else lowered
 
 
 def _decode_segment(chunk: str) -> dict[str, Any]:
