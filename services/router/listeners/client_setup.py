@@ -69,7 +69,16 @@ class ClientSetup:
     `leafnodes` is set if leafnodes are enabled. `on_handshake_failed` is called for clients that close before handover.
     """
 
-    __slots__ = ("_connect_handler", "_engine", "_log", "_ring", "leafnodes", "on_handshake_failed")
+    __slots__ = (
+        "_clients_max",
+        "_connect_handler",
+        "_engine",
+        "_engine_accepts",
+        "_log",
+        "_ring",
+        "leafnodes",
+        "on_handshake_failed",
+    )
 
     def __init__(
         self, *, engine: ForwardingEngine, connect_handler: ConnectHandler, ring: ClosedRing, log: Logger
@@ -80,6 +89,13 @@ class ClientSetup:
         self._engine = engine
         self._connect_handler = connect_handler
         self._log = log
+        self._engine_accepts = True
+        self._clients_max: int | None = None
+        """An upper bound on the number of clients, known while all of them arrive through `hand_over`."""
+
+    def on_listeners_changed(self, *, engine_accepts: bool) -> None:
+        """Learn whether the engine accepts clients itself on any listener."""
+        self._engine_accepts, self._clients_max = engine_accepts, None
 
     def create_client(
         self, listener: ListenerKind, ip: str, port: int, *, entropy: bytes, now_ns: int
@@ -171,8 +187,18 @@ class ClientSetup:
             websocket=layers.websocket,
             tls=layers.tls,
         )
-        if self._engine.totals()["connections"] > self._connect_handler.config.max_connections:
+        if self._is_over_limit():
             self._log.error(f"{client.log_prefix} - maximum connections exceeded")
             self._engine.close(
                 client.cid, CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, errors.MAXIMUM_CONNECTIONS_EXCEEDED
             )
+
+    def _is_over_limit(self) -> bool:
+        """Count one more client. Ask the engine only near the limit, because that waits for the forwarding thread."""
+        limit = self._connect_handler.config.max_connections
+        if self._clients_max is not None and self._clients_max < limit:
+            self._clients_max += 1
+            return False
+        clients = self._engine.totals()["connections"]
+        self._clients_max = None if self._engine_accepts else clients
+        return clients > limit
