@@ -6,22 +6,25 @@ Updates that arrive during an activation are batched into the next one.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 
 import trio
 
 from services.shared.config.jwt.active_accounts import summarize_account
 from services.shared.config.options.node import Options
+from services.shared.config.reload.account_changes import AccountChanges
 from services.shared.process.control import ApplyJwts, ReloadOutcome
 
 
 class _Batch:
-    __slots__ = ("error", "is_done", "tokens")
+    __slots__ = ("attempt", "error", "tokens")
 
     def __init__(self) -> None:
         self.tokens: dict[str, str] = {}
-        self.is_done = False
-        self.error = ""
+        self.attempt: trio.Event | None = None
+        self.error: str | None = None
+        """None until the batch is done."""
 
 
 class AccountActivator:
@@ -37,19 +40,47 @@ class AccountActivator:
         self._error = ""
         self.reload(options)
 
-    def reload(self, options: Options) -> None:
-        """Recompute the account sets from the active options."""
-        claims = {account.name: account.claims for account in options.accounts if account.claims is not None}
-        jwts = [claims.jwt for claims in claims.values()]
-        self._tokens = {name: entry.jwt for name, entry in claims.items() if entry.jwt}
-        self.accounts = frozenset(name for name in claims if claims[name].jwt)
+    @property
+    def accounts(self) -> Set[str]:
         """The active accounts."""
-        remotes = () if options.leafnodes is None else options.leafnodes.remotes
-        imported = {name for token in jwts for name in summarize_account(token).imports_from}
-        self.missing = (imported | claims.keys()).union(remote.account for remote in remotes) - self.accounts
+        return self._tokens.keys()
+
+    @property
+    def missing(self) -> Set[str]:
         """Accounts to activate as soon as their JWT is known: the system account, exporters that active accounts
         import from, and accounts of leafnode remotes.
         """
+        return self._missing
+
+    def reload(self, options: Options, changes: AccountChanges | None = None) -> None:
+        """Update the account sets from the active options. `changes` is set if nothing else differs."""
+        if changes is None:
+            remotes = () if options.leafnodes is None else options.leafnodes.remotes
+            self._tokens: dict[str, str] = {}
+            self._needed = Counter(remote.account for remote in remotes)
+            """The number of reasons to load each account."""
+            self._needed.update(filter(None, [options.system_account]))
+            self._missing = set(self._needed)
+            changes = AccountChanges(accounts=options.accounts)
+        for name in changes.removed:
+            self._set_token(name, "")
+        for account in changes.accounts:
+            self._set_token(account.name, "" if account.claims is None else account.claims.jwt)
+
+    def _set_token(self, account: str, token: str) -> None:
+        previous = self._tokens.pop(account, "")
+        if token:
+            self._tokens[account] = token
+        before, after = summarize_account(previous).imports_from, summarize_account(token).imports_from
+        self._needed.subtract(before)
+        self._needed.update(after)
+        for name in (account, *before, *after):
+            if not self._needed[name]:
+                del self._needed[name]
+            if name in self._needed and name not in self._tokens:
+                self._missing.add(name)
+            else:
+                self._missing.discard(name)
 
     async def activate(self, tokens: Mapping[str, str]) -> str:
         """Activate these JWTs, removing accounts whose JWT is empty.
@@ -58,16 +89,30 @@ class AccountActivator:
         """
         batch = self._next
         batch.tokens |= tokens
-        async with self._lock:
-            if not batch.is_done:
-                self._next = _Batch()
+        while batch.error is None:
+            if batch.attempt is None:
+                await self._apply(batch)
+            else:
+                await batch.attempt.wait()
+        return batch.error
+
+    async def _apply(self, batch: _Batch) -> None:
+        """Send a batch on behalf of all that wait for it. If this is cancelled, another of them takes over."""
+        attempt = batch.attempt = trio.Event()
+        try:
+            async with self._lock:
+                if self._next is batch:
+                    self._next = _Batch()
                 self._responded = trio.Event()
                 self._send(ApplyJwts(request_id=next(self._request_ids), tokens=batch.tokens))
                 await self._responded.wait()
-                batch.is_done, batch.error = True, self._error
-                if self.relay is not None and not batch.error:
-                    batch.error = await self.relay(batch.tokens)
-        return batch.error
+                error = self._error
+                if self.relay is not None and not error:
+                    error = await self.relay(batch.tokens)
+                batch.error = error
+        finally:
+            batch.attempt = None
+            attempt.set()
 
     async def synchronize(self, removable: Collection[str]) -> str:
         """Relay every active JWT, and a removal for each inactive account in `removable`."""

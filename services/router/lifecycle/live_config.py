@@ -25,6 +25,7 @@ from services.shared.process.role_plan import (
 
 if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
+    from services.shared.config.reload.account_changes import AccountChanges, AccountTable
 
 
 class LiveConfig:
@@ -35,6 +36,7 @@ class LiveConfig:
         self._options = plan.options
         self._advertised = initial_advertised_cluster(plan.options, plan.identity)
         self._forwards_api = False
+        self._accounts: AccountTable | None = None
 
     @property
     def options(self) -> Options:
@@ -56,15 +58,27 @@ class LiveConfig:
 
     def apply(self, options: Options, config: RouterConfig) -> None:
         """Activate `options` and the `config` prepared from them, and reauthorize existing clients."""
-        self._options = options
+        self._options, self._accounts = options, None
         self._core.log.debug_enabled, self._core.log.trace_enabled = options.log.debug, options.log.trace
         self._core.engine.configure(engine_limits(options, memory_bytes=memory_bytes()))
-        self._install(config)
+        self._reloader().apply(config)
+
+    def change_accounts(self, changes: AccountChanges) -> None:
+        """Apply changed accounts and reauthorize their clients. Raise ValueError if they are invalid."""
+        # Lazy imports: only needed with a resolver.
+        from services.router.config.account_changes import with_account_changes
+        from services.shared.config.reload.account_changes import AccountTable
+
+        table = self._accounts = self._accounts or AccountTable(self._options)
+        table.apply(changes)
+        self._options = table.options
+        config = with_account_changes(self._core.connect_handler.config, changes, table=table, compile=self.prepare)
+        self._reloader().apply_to_accounts(config, changes.names)
 
     def forward_api(self) -> None:
         """Forward JetStream API requests to nats-server from now on, including after reloads."""
         self._forwards_api = True
-        self._install(self.prepare(self._options))
+        self._reloader().apply(self.prepare(self._options))
 
     def advertise(self, advertised: AdvertisedCluster) -> bool:
         """Rebuild the INFO templates for a new cluster name or URL list. Return whether the name changed."""
@@ -86,9 +100,9 @@ class LiveConfig:
         """Stop advertising this server's own URLs."""
         self.advertise(replace(self._advertised, lame_duck=True))
 
-    def _install(self, config: RouterConfig) -> None:
+    def _reloader(self) -> Reloader:
         core = self._core
-        reloader = Reloader(
+        return Reloader(
             engine=core.engine,
             imports=core.imports,
             connect_handler=core.connect_handler,
@@ -96,4 +110,3 @@ class LiveConfig:
             sample=random.sample,
             log=core.log,
         )
-        reloader.apply(config)

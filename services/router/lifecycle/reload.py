@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import assert_never
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import TypeVar, assert_never
 
 from msgspec.structs import replace
 
@@ -30,6 +30,8 @@ from services.shared.engine.views import ConnectionView
 from services.shared.telemetry.log import Logger
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
+
+_T = TypeVar("_T")
 
 
 class Reloader:
@@ -67,30 +69,39 @@ class Reloader:
 
     def apply(self, config: RouterConfig) -> None:
         """Apply `config` to new and existing connections."""
-        before = self._before = self._connect_handler.config
-        for name in config.directory.accounts:
-            self._engine.install_account(self._numbers.number(name), config.mappings.get(name))
+        old, accounts = self._before, config.directory.accounts
+        is_general = replace(old.directory, accounts=accounts) != config.directory
+        is_general |= old.max_connections != config.max_connections
+        self._apply(config, dict.fromkeys((*accounts, *old.directory.accounts)), recheck_all=is_general)
+
+    def apply_to_accounts(self, config: RouterConfig, names: Collection[str]) -> None:
+        """Apply a `config` that differs from the current one only in these accounts."""
+        self._apply(config, names, recheck_all=False)
+
+    def _apply(self, config: RouterConfig, names: Collection[str], *, recheck_all: bool) -> None:
+        before = self._before
+        for name in names:
+            if name in config.directory.accounts:
+                self._engine.install_account(self._numbers.number(name), config.mappings.get(name))
         self._connect_handler.replace_config(config, self._permission_cache)
-        views = [view for view in self._engine.views.connections(self._affected_clients(config)) if view.metadata]
+        cids = None if recheck_all else self._affected_clients(config, names)
+        views = [view for view in self._engine.views.connections(cids) if view.metadata]
         remaining = [view for view in views if self._recheck(view, before=before.directory, after=config.directory)]
         # Install imports last, so that the client info they share is already up to date.
-        self._imports.install(before=before.imports, after=config.imports)
-        install_tracing(self._engine, self._numbers, config, before=before.traces)
+        self._imports.install(before=_select(before.imports, names), after=_select(config.imports, names))
+        traced = replace(config, traces=_select(config.traces, names))
+        install_tracing(self._engine, self._numbers, traced, before=_select(before.traces, names))
         self._close_surplus(remaining, config.max_connections)
 
-    def _affected_clients(self, config: RouterConfig) -> Sequence[int] | None:
-        """Return the IDs of the clients to reauthorize, or None for all of them.
-
-        This keeps the resolver's single-account updates cheap.
-        """
+    def _affected_clients(self, config: RouterConfig, names: Iterable[str]) -> Sequence[int]:
+        """Return the IDs of the clients in those of the accounts that changed. A new account has none."""
         old, new = self._before, config
         old_accounts, new_accounts = old.directory.accounts, new.directory.accounts
-        if replace(old.directory, accounts=new_accounts) != new.directory or old.max_connections != new.max_connections:
-            return None
         changed = [
             name
-            for name in old_accounts.keys() | new_accounts.keys()
-            if old_accounts.get(name) != new_accounts.get(name) or old.imports.get(name) != new.imports.get(name)
+            for name in names
+            if name in old_accounts
+            and (old_accounts[name] != new_accounts.get(name) or old.imports.get(name) != new.imports.get(name))
         ]
         return [cid for name in changed for cid in self._engine.views.client_ids(self._numbers.number(name))]
 
@@ -186,6 +197,10 @@ class Reloader:
         for view in self._sample(views, surplus):
             self._engine.close(view.cid, CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, errors.MAXIMUM_CONNECTIONS_EXCEEDED)
         self._log.info(f"Closed {surplus} connections to fall within max_connections")
+
+
+def _select(by_account: Mapping[str, _T], names: Iterable[str]) -> dict[str, _T]:
+    return {name: by_account[name] for name in names if name in by_account}
 
 
 def _restore_authorization(metadata: ConnectionMetadata, directory: AuthDirectory) -> Authorized | None:

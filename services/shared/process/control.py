@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
 LOG_PENDING_BYTES_MAX: Final = 1024 * 1024
-READ_BYTES: Final = 65_536
+READ_BYTES: Final = 256 * 1024
+"""More than a Unix socket buffers by default, so that a busy role takes all that waits each time it gets to read."""
 LENGTH_BYTES: Final = 4
 
 
@@ -46,11 +47,18 @@ class LameDuck(Struct, frozen=True, kw_only=True):
 
 
 class Reload(Struct, frozen=True, kw_only=True):
-    """Supervisor to role: apply these options, and reread referenced files unless `only_accounts` is set."""
+    """Supervisor to role: apply these options and reread referenced files.
+
+    If `changes` is set, nothing else differs from the previous options, and no file is read.
+    """
 
     options: Options
     loaded_at_ns: int
-    only_accounts: bool = False
+    changes: AccountChanges | None = None
+
+    @property
+    def only_accounts(self) -> bool:
+        return self.changes is not None
 
 
 class ChangeAccounts(Struct, frozen=True, kw_only=True):

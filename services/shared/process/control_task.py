@@ -58,6 +58,7 @@ async def run_control(
 async def _read_commands(
     channel: ControlChannel, on_command: Callable[[SupervisorCommand], Awaitable[None]], options: Options
 ) -> None:
+    table: AccountTable | None = None
     while True:
         await trio.lowlevel.wait_readable(channel.fd)
         try:
@@ -69,12 +70,14 @@ async def _read_commands(
                 case Start():
                     continue
                 case ChangeAccounts():
-                    from services.shared.config.reload.account_changes import apply_account_changes
+                    from services.shared.config.reload.account_changes import AccountTable
 
-                    options = apply_account_changes(options, record.changes)
-                    await on_command(Reload(options=options, loaded_at_ns=record.loaded_at_ns, only_accounts=True))
+                    table = table or AccountTable(options)
+                    table.apply(record.changes)
+                    options = table.options
+                    await on_command(Reload(options=options, loaded_at_ns=record.loaded_at_ns, changes=record.changes))
                 case Reload():
-                    options = record.options
+                    options, table = record.options, None
                     await on_command(record)
                 case Stop() | LameDuck() | ReloadOutcome() | StreamsReady() | LookupAccount() | AccountLookupDone():
                     await on_command(record)

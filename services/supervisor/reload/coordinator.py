@@ -76,7 +76,8 @@ class ReloadCoordinator:
         *changes, final_line = reloaded.lines
         for line in changes:
             self._log.write(reloaded.level, line)
-        self._status_files.apply_reload(reloaded.options)
+        if reloaded.changes is None:
+            self._status_files.apply_reload(reloaded.options)
         loaded_at_ns = self._wall_ns()
         self._pending = PendingReload(
             roles=self._running,

@@ -7,20 +7,25 @@ configuration in effect.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
 from services.shared.telemetry.log_stream import LogTargetError
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.reload.result import ReloadError, ReloadFunction, ReloadResult
 
+if TYPE_CHECKING:
+    from services.shared.config.jwt.loaded_accounts import LoadedAccounts
+
 
 class Reloader:
     """Holds the current options. `reload_config` rereads the configuration and compares it with them."""
 
-    __slots__ = ("_log", "_reload_config", "options")
+    __slots__ = ("_accounts", "_log", "_reload_config", "options")
 
     def __init__(self, options: Options, log: LogWriter, reload_config: ReloadFunction) -> None:
         self.options = options
+        self._accounts: LoadedAccounts | None = None
         self._log = log
         self._reload_config = reload_config
 
@@ -32,16 +37,17 @@ class Reloader:
                 self._log.reconfigure(reloaded.options.log)
             except LogTargetError as error:
                 raise ReloadError(str(error)) from error
-        self.options = reloaded.options
+        self.options, self._accounts = reloaded.options, None
         return reloaded
 
     def update_accounts(self, tokens: Mapping[str, str]) -> ReloadResult:
         """Apply account JWTs, keyed by account name. An empty JWT removes the account."""
-        # Imported lazily: only needed with a resolver.
-        from services.shared.config.jwt.pushed_accounts import with_changed_accounts
-        from services.shared.config.reload.account_changes import diff_accounts
+        if self._accounts is None:
+            # Imported lazily: only needed with a resolver.
+            from services.shared.config.jwt.loaded_accounts import LoadedAccounts
 
-        previous, self.options = self.options, with_changed_accounts(self.options, tokens)
-        changes = diff_accounts(previous, self.options)
+            self._accounts = LoadedAccounts(self.options)
+        changes = self._accounts.update(tokens)
+        self.options = self._accounts.options
         line = f"Accounts updated: {len(changes.accounts)}, removed: {len(changes.removed)}"
         return ReloadResult(options=self.options, lines=(line,), level="DBG", changes=changes)

@@ -5,7 +5,7 @@ A server is a member while at least one route to it is up. Event methods return 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -311,6 +311,11 @@ class Mesh:
         """Announce lame duck mode, so that peers stop advertising this server to clients."""
         self._lame_duck = True
         return self._broadcast_info()
+
+    def set_accounts(self, accounts: Container[str]) -> PoolConfig:
+        """Replace the local accounts, of which no pinned one may be new or missing. Return the pool configuration."""
+        self._pool_config = replace(self._pool_config, accounts=accounts)
+        return self._pool_config
 
     def reload(self, local: LocalServer, pool_config: PoolConfig) -> list[Action]:
         """Apply a reload and notify peers. Routes stay up even if the cluster name changes.

@@ -6,7 +6,7 @@ pool size, so peers with different sizes interoperate.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Container
 from typing import Any, Final
 
 from msgspec import Struct
@@ -54,7 +54,7 @@ class PoolConfig(Struct, frozen=True, kw_only=True):
 
     size: int = 0
     pinned: tuple[str, ...] = ()
-    accounts: frozenset[str] = frozenset()
+    accounts: Container[str] = frozenset()
 
     def slot_of(self, account: str) -> int | None:
         """Return the account's slot, or None if it has a dedicated route."""

@@ -60,9 +60,14 @@ def parse_account_jwt(token: str) -> AccountOptions:
 
 
 def find_exporters(accounts: Iterable[AccountOptions]) -> set[str]:
-    """Return the names of the accounts that `accounts` import from."""
-    streams = {imported.account for account in accounts for imported in account.stream_imports}
-    return streams | {imported.account for account in accounts for imported in account.service_imports}
+    """Return the names of the accounts that `accounts` import from, including those of inactive imports."""
+    exporters: set[str] = set()
+    for account in accounts:
+        exporters.update(imported.account for imported in account.stream_imports)
+        exporters.update(imported.account for imported in account.service_imports)
+        if account.claims is not None:
+            exporters.update(inactive.imported.account for inactive in account.claims.inactive_imports)
+    return exporters
 
 
 def find_active_accounts(tokens: Mapping[str, str], requested: Iterable[str]) -> set[str]:

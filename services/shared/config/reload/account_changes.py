@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -10,21 +12,38 @@ from services.shared.config.options.node import Options
 
 
 class AccountChanges(Struct, frozen=True, kw_only=True):
-    """Added or modified accounts, and the names of removed ones."""
+    """Added or modified accounts, and the names of removed ones.
+
+    `accounts` also has the importers of a modified service export, because they take response settings from it.
+    """
 
     accounts: tuple[AccountOptions, ...]
     removed: tuple[str, ...] = ()
 
-
-def diff_accounts(before: Options, after: Options) -> AccountChanges:
-    """Return the account changes from `before` to `after`."""
-    old, new = ({account.name: account for account in options.accounts} for options in (before, after))
-    return AccountChanges(
-        accounts=tuple(account for name, account in new.items() if old.get(name) != account),
-        removed=tuple(name for name in old if name not in new),
-    )
+    @property
+    def names(self) -> tuple[str, ...]:
+        return (*(account.name for account in self.accounts), *self.removed)
 
 
-def apply_account_changes(options: Options, changes: AccountChanges) -> Options:
-    accounts = {account.name: account for account in (*options.accounts, *changes.accounts)}
-    return replace(options, accounts=tuple(accounts[name] for name in accounts if name not in changes.removed))
+class AccountTable:
+    """A node's options, with its accounts indexed by name."""
+
+    __slots__ = ("_by_name", "_options")
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._by_name = {account.name: account for account in options.accounts}
+
+    @property
+    def options(self) -> Options:
+        return self._options
+
+    @property
+    def by_name(self) -> Mapping[str, AccountOptions]:
+        return self._by_name
+
+    def apply(self, changes: AccountChanges) -> None:
+        for name in changes.removed:
+            self._by_name.pop(name, None)
+        self._by_name.update((account.name, account) for account in changes.accounts)
+        self._options = replace(self._options, accounts=tuple(self._by_name.values()))

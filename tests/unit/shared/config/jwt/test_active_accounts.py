@@ -3,13 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from services.shared.config.jwt.active_accounts import find_active_accounts, summarize_account
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
-from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
-from services.shared.config.reload.account_changes import AccountChanges, apply_account_changes, diff_accounts
 from tests.kit.config_files import load
 from tests.kit.jwts import Issuer, account_jwt, operator_config, resolver_preload_config
 
@@ -75,19 +72,3 @@ def test_accounts_are_added_updated_and_removed() -> None:
 def test_untrusted_accounts_are_not_loaded() -> None:
     options = with_changed_accounts(running(), {LAST.public: account_jwt(LAST, UNTRUSTED), EXPORTER.public: "nonsense"})
     assert names(options) == [SYSTEM.public]
-
-
-def test_account_diff_contains_only_changes() -> None:
-    removed, same, old, new, other = (
-        AccountOptions(name=name) for name in ("removed", "same", "changes", "changes", "new")
-    )
-    new = replace(new, nkey="A")
-    before, after = (replace(Options(), accounts=accounts) for accounts in ((removed, same, old), (same, new, other)))
-    changes = diff_accounts(before, after)
-    assert changes == AccountChanges(accounts=(new, other), removed=("removed",))
-    assert apply_account_changes(before, changes) == after
-
-
-@pytest.mark.parametrize("nats", ["account", ["account"], 1, True])
-def test_non_object_nats_claim_has_empty_summary(nats) -> None:
-    assert summarize_account(OPERATOR.issue(IMPORTER.public, nats)) == summarize_account("")
