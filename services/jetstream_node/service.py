@@ -20,6 +20,7 @@ from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, REQUEST_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import system_account
+from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.events import (
     ConnectionClosed,
@@ -161,7 +162,10 @@ class JetStreamService:
                 await self._node.transfer_leadership()
                 channel.send(Finished())
             case Reload():
-                self._reload(command.options)
+                if command.changes is None:
+                    self._reload(command.options)
+                else:
+                    self._change_accounts(command.options, command.changes.accounts)
                 channel.send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
             case ReloadOutcome():
                 if self._resolver is not None:
@@ -183,6 +187,21 @@ class JetStreamService:
         update_accounts(accounts, options, resources.numbers)
         apply_account_limits(accounts.values(), resources.worker)
         self._node.reload(options.jetstream)
+        self._subscriptions.update()
+
+    def _change_accounts(self, options: Options, changed: tuple[AccountOptions, ...]) -> None:
+        """Apply an update from the resolver. Streams are visited only if it can affect one."""
+        resources, registry = self._core.resources, self._core.registry
+        if self._resolver is not None:
+            self._resolver.options = options
+        subset = replace(options, accounts=changed)
+        register_accounts(resources.engine, subset, resources.numbers)
+        update_accounts(registry.accounts, subset, resources.numbers)
+        accounts = [registry.accounts[resources.numbers.number(account.name)] for account in changed]
+        apply_account_limits(accounts, resources.worker)
+        has_unregistered = len(registry.by_group) < len(self._core.meta.machine.assignments)
+        if options.jetstream is not None and (has_unregistered or any(account.streams for account in accounts)):
+            self._node.reload(options.jetstream)
         self._subscriptions.update()
 
     # Engine and router events.

@@ -170,7 +170,7 @@ class Resolver:
                 self._channel.send(Finished())
             case Reload():
                 self._options = command.options
-                self._activator.reload(command.options)
+                self._activator.reload(command.options, command.changes)
                 if not command.only_accounts:
                     self._handler = self._make_handler(command.options)
                     self._reload_store(command.options)

@@ -51,4 +51,6 @@ class DeferredAuth:
         if isinstance(result, Delegate):
             result = await self._call_out(result)
         on_result(result)
+        # Let the logins that one update released finish first, so that the first call covers them all.
+        await trio.lowlevel.checkpoint()
         self._on_done()

@@ -96,6 +96,7 @@ class ClientListeners:
                 scope = trio.CancelScope()
                 self._accept_scopes.append(scope)
                 self._nursery.start_soon(self._accept, os.dup(fd), handshaker, scope)
+        self._setup.on_listeners_changed(engine_accepts=bool(self._engine_listeners))
 
     def refresh(self) -> None:
         """Update the INFO that the engine sends to new connections."""

@@ -17,6 +17,7 @@ from services.router.listeners.proxy_handshake import receive_proxy_header
 from services.router.listeners.proxy_protocol import SourceAddress
 from services.router.listeners.tls_mode import Progress, Step, TlsMode, next_step
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
+from services.shared.net.handshake_socket import HandshakeSocket
 from services.shared.net.tls import (
     READ_BYTES,
     ByteStream,
@@ -84,7 +85,7 @@ async def negotiate_tls(
     `now_ns` is the rate limiter's clock. `on_start` is called when the handshake starts. Socket errors are returned as
     `HandshakeFailed`, except while reading a PROXY header, when OSError and ProxyHeaderError propagate.
     """
-    stream = trio.socket.from_stdlib_socket(connection)
+    stream = HandshakeSocket(connection)
     timeout_s = config.timeout_ns / 1e9
     progress, source = Progress(), None
     while True:
@@ -114,8 +115,10 @@ async def negotiate_tls(
                 assert_never(unreachable)
 
 
-async def _try_send(stream: ByteStream, data: bytes, *, timeout_s: float) -> bool:
+async def _try_send(stream: HandshakeSocket, data: bytes, *, timeout_s: float) -> bool:
     try:
+        if not (data := data[stream.send_nowait(data) :]):
+            return True
         with trio.move_on_after(timeout_s) as timeout:
             await send_all(stream, data)
     except OSError:
@@ -147,7 +150,7 @@ async def _run_handshake(stream: ByteStream, config: TlsListenerConfig, progress
     return TlsEstablished(session=session, info_sent=progress.info_sent)
 
 
-async def _reject_throttled(stream: ByteStream, *, timeout_s: float) -> HandshakeFailed:
+async def _reject_throttled(stream: HandshakeSocket, *, timeout_s: float) -> HandshakeFailed:
     await _try_send(stream, f"-ERR '{errors.CONNECTION_THROTTLING_IS_ACTIVE}'\r\n".encode(), timeout_s=timeout_s)
     return HandshakeFailed(reason=CloseReason.MAXIMUM_CONNECTIONS_EXCEEDED, text="", level="DBG")
 
