@@ -12,6 +12,7 @@ WORKDIR /src
 COPY requirements.lock ./
 RUN python3 -m venv /build && /build/bin/pip install --no-cache-dir --constraint requirements.lock maturin
 COPY pyproject.toml README.md ./
+COPY .cargo .cargo
 COPY engine engine
 COPY bench/loadgen bench/loadgen
 COPY services services

@@ -1,7 +1,5 @@
 //! TLS configurations and sessions. Python drives the handshake, then moves the session into the engine.
 
-use std::path::PathBuf;
-
 use natsfleet_drive::tls;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};
@@ -25,20 +23,38 @@ fn session_error(error: tls::TlsError) -> PyErr {
     }
 }
 
+/// An object with the attributes `chain` and `key`.
+#[derive(FromPyObject)]
+struct Pair {
+    chain: Vec<Vec<u8>>,
+    key: Vec<u8>,
+}
+
+impl From<Pair> for tls::CertificatePair {
+    fn from(Pair { chain, key }: Pair) -> Self {
+        Self { chain, key }
+    }
+}
+
+fn bytes_list<'py>(py: Python<'py>, items: &[Vec<u8>]) -> Vec<Bound<'py, PyBytes>> {
+    items.iter().map(|item| PyBytes::new(py, item)).collect()
+}
+
 /// Certificates, roots and session ticket state shared by a listener's sessions.
 #[pyclass(frozen)]
 pub struct TlsServer(tls::TlsServer);
 
 #[pymethods]
 impl TlsServer {
-    /// Loads and validates the configuration. Raises TlsConfigError with nats-server's message.
+    /// Validates the configuration; certificates and keys are DER. Raises TlsConfigError with nats-server's message.
     #[new]
-    #[pyo3(signature = (*, certificates, ca_file, verify, min_version, cipher_suites, curves, pinned_certs))]
+    #[pyo3(signature = (*, certificates, roots, system_roots, verify, min_version, cipher_suites, curves, pinned_certs))]
     #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
     fn new(
         py: Python<'_>,
-        certificates: Vec<(PathBuf, PathBuf)>,
-        ca_file: Option<PathBuf>,
+        certificates: Vec<Pair>,
+        roots: Vec<Vec<u8>>,
+        system_roots: bool,
         verify: bool,
         min_version: &str,
         cipher_suites: Vec<String>,
@@ -47,8 +63,8 @@ impl TlsServer {
     ) -> PyResult<Self> {
         let pins: Result<Vec<_>, _> = pinned_certs.iter().map(|pin| tls::parse_pin(pin)).collect();
         let spec = tls::TlsServerSpec {
-            certificates,
-            ca_pem: ca_file,
+            certificates: certificates.into_iter().map(Into::into).collect(),
+            roots: if system_roots { tls::Roots::System(roots) } else { tls::Roots::Configured(roots) },
             verify,
             min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,
             cipher_suites,
@@ -62,6 +78,16 @@ impl TlsServer {
     fn accept(&self) -> PyResult<TlsSession> {
         self.0.accept().map(|session| TlsSession { session: Some(session) }).map_err(session_error)
     }
+
+    /// Sets the OCSP response that later handshakes send with the certificate `leaf`.
+    fn set_staple(&self, leaf: &[u8], response: &[u8]) {
+        self.0.set_staple(leaf, response);
+    }
+
+    /// Returns the chain from the leaf of a client's certificates to a root. Raises TlsError if there is none.
+    fn verified_chain<'py>(&self, py: Python<'py>, presented: Vec<Vec<u8>>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        Ok(bytes_list(py, &py.detach(|| self.0.verified_chain(&presented)).map_err(session_error)?))
+    }
 }
 
 /// Configuration shared by outbound sessions.
@@ -70,14 +96,15 @@ pub struct TlsClient(tls::TlsClient);
 
 #[pymethods]
 impl TlsClient {
-    /// Loads and validates the configuration. Raises TlsConfigError with nats-server's message.
+    /// Validates the configuration; certificates and keys are DER. Raises TlsConfigError with nats-server's message.
     #[new]
-    #[pyo3(signature = (*, certificates, ca_file, insecure, min_version, cipher_suites, curves, pinned_certs))]
+    #[pyo3(signature = (*, certificates, roots, system_roots, insecure, min_version, cipher_suites, curves, pinned_certs))]
     #[expect(clippy::too_many_arguments, reason = "mirrors the Python signature")]
     fn new(
         py: Python<'_>,
-        certificates: Vec<(PathBuf, PathBuf)>,
-        ca_file: Option<PathBuf>,
+        certificates: Vec<Pair>,
+        roots: Vec<Vec<u8>>,
+        system_roots: bool,
         insecure: bool,
         min_version: &str,
         cipher_suites: Vec<String>,
@@ -86,8 +113,8 @@ impl TlsClient {
     ) -> PyResult<Self> {
         let pins: Result<Vec<_>, _> = pinned_certs.iter().map(|pin| tls::parse_pin(pin)).collect();
         let spec = tls::TlsClientSpec {
-            certificates,
-            ca_pem: ca_file,
+            certificates: certificates.into_iter().map(Into::into).collect(),
+            roots: if system_roots { tls::Roots::System(roots) } else { tls::Roots::Configured(roots) },
             insecure,
             min_version: tls::MinVersion::parse(min_version).map_err(config_error)?,
             cipher_suites,
@@ -175,6 +202,12 @@ impl TlsSession {
         Ok(self.session()?.is_handshaking())
     }
 
+    /// Whether this side dialled.
+    #[getter]
+    fn is_client(&self) -> PyResult<bool> {
+        Ok(self.session()?.is_client())
+    }
+
     /// Whether the peer sent `close_notify`.
     #[getter]
     fn peer_closed(&self) -> PyResult<bool> {
@@ -214,7 +247,19 @@ impl TlsSession {
     /// The peer's certificate chain, leaf first.
     #[getter]
     fn peer_certificates_der<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
-        Ok(self.session()?.peer_certificates_der().iter().map(|der| PyBytes::new(py, der)).collect())
+        Ok(bytes_list(py, &self.session()?.peer_certificates_der()))
+    }
+
+    /// The server's verified chain, from its leaf to a root. Empty for an inbound session and with `insecure`.
+    #[getter]
+    fn server_chain_der<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyBytes>>> {
+        Ok(bytes_list(py, self.session()?.server_evidence().map_or(&[], |evidence| &evidence.chain)))
+    }
+
+    /// The unverified OCSP response that the server sent, or empty bytes.
+    #[getter]
+    fn server_staple<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        Ok(PyBytes::new(py, self.session()?.server_evidence().map_or(&[], |evidence| &evidence.staple)))
     }
 }
 

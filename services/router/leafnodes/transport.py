@@ -20,6 +20,7 @@ from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
 from services.shared.engine.layers import LEAF_MESSAGE_BYTES_MAX, WebsocketParams, WebsocketSession
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls import ByteStream, TlsClient, TlsError, TlsHandshakeError, build_tls_client, send_all
+from services.shared.net.tls_checks import ChecksFor, no_checks
 
 if TYPE_CHECKING:
     from services.router.leafnodes.http_handshake import HttpExchange, HttpResponse
@@ -35,10 +36,11 @@ class DialError(Exception):
 class HubTls:
     """TLS client for one remote. Certificate files are loaded on first use."""
 
-    __slots__ = ("_client", "_name", "_options")
+    __slots__ = ("_checks", "_client", "_name", "_options")
 
-    def __init__(self, remote: RemoteOptions) -> None:
+    def __init__(self, remote: RemoteOptions, checks: ChecksFor = no_checks) -> None:
         self._options = remote.tls or TlsOptions()
+        self._checks = checks("Leafnode", self._options)
         self._client: TlsClient | None = None
         hosts = (parse_leaf_url(text).host for text in remote.urls)
         self._name = next((host for host in hosts if not is_ip_address(host)), "")
@@ -55,6 +57,8 @@ class HubTls:
         try:
             with trio.move_on_after(self._options.timeout_ns / 1e9) as timeout:
                 await stream.start_tls(session, received)
+            if not timeout.cancelled_caught:
+                await self._checks.after_handshake(session, accepted_by=None)
         except TlsHandshakeError as error:
             raise DialError(f"TLS leafnode handshake error: {error.reason}") from error
         if timeout.cancelled_caught:

@@ -8,6 +8,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.identity.certificates import parse_certificate
 from services.shared.identity.errors import CertificateError
+from services.shared.net.tls_files import load_chain
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
@@ -35,14 +36,13 @@ def certificate_expiries(options: Options) -> dict[str, int]:
 
 def _read_expiry(tls: TlsOptions) -> int | None:
     # Lazy import: the X.509 library is large and only needed with TLS.
-    from cryptography.x509 import load_pem_x509_certificates
+    from cryptography.x509 import load_der_x509_certificate
 
     if not tls.certificates:
         return None
     try:
-        with open(tls.certificates[0].cert_file, "rb") as file:
-            leaf = load_pem_x509_certificates(file.read())[0]
-    except (OSError, ValueError):
+        leaf = load_der_x509_certificate(load_chain(tls.certificates[0].cert_file)[0])
+    except ValueError:
         return None
     return int(leaf.not_valid_after_utc.timestamp()) * 1_000_000_000
 

@@ -1,7 +1,7 @@
 """Type stubs for `engine/py`. `mypy.stubtest` checks them against the built module (`.ci/stages types`)."""
 
 from collections.abc import Mapping, Sequence
-from typing import final
+from typing import Protocol, final, type_check_only
 
 __all__ = [
     "CompiledPermissions",
@@ -312,13 +312,21 @@ class TlsConfigError(ValueError): ...
 class TlsError(Exception): ...
 class NotTlsError(TlsError): ...
 
+@type_check_only
+class _CertificatePair(Protocol):
+    @property
+    def chain(self) -> Sequence[bytes]: ...
+    @property
+    def key(self) -> bytes: ...
+
 @final
 class TlsServer:
     def __new__(
         cls,
         *,
-        certificates: Sequence[tuple[str, str]],
-        ca_file: str | None,
+        certificates: Sequence[_CertificatePair],
+        roots: Sequence[bytes],
+        system_roots: bool,
         verify: bool,
         min_version: str,
         cipher_suites: Sequence[str],
@@ -326,14 +334,17 @@ class TlsServer:
         pinned_certs: Sequence[str],
     ) -> TlsServer: ...
     def accept(self) -> TlsSession: ...
+    def set_staple(self, leaf: bytes, response: bytes) -> None: ...
+    def verified_chain(self, presented: Sequence[bytes]) -> list[bytes]: ...
 
 @final
 class TlsClient:
     def __new__(
         cls,
         *,
-        certificates: Sequence[tuple[str, str]],
-        ca_file: str | None,
+        certificates: Sequence[_CertificatePair],
+        roots: Sequence[bytes],
+        system_roots: bool,
         insecure: bool,
         min_version: str,
         cipher_suites: Sequence[str],
@@ -353,6 +364,8 @@ class TlsSession:
     @property
     def handshaking(self) -> bool: ...
     @property
+    def is_client(self) -> bool: ...
+    @property
     def peer_closed(self) -> bool: ...
     @property
     def mid_record(self) -> bool: ...
@@ -366,6 +379,10 @@ class TlsSession:
     def peer_certificate_der(self) -> bytes | None: ...
     @property
     def peer_certificates_der(self) -> list[bytes]: ...
+    @property
+    def server_chain_der(self) -> list[bytes]: ...
+    @property
+    def server_staple(self) -> bytes: ...
 
 def spki_sha256(certificate_der: bytes) -> bytes | None: ...
 def set_parent_death_signal(signal: int) -> None: ...

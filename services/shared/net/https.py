@@ -1,16 +1,20 @@
-"""TLS contexts for the HTTPS ports. Client certificates are not required.
+"""TLS contexts for the HTTPS port, which requires no client certificates, and for HTTP clients.
 
-The context offers a subset of the configured versions, cipher suites and curves. `ssl` accepts only one curve, so the
+A context offers a subset of the configured versions, cipher suites and curves. `ssl` accepts only one curve, so the
 first supported one is used.
 """
 
 from __future__ import annotations
 
+import os
 import ssl
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from services.shared.config.options.tls import TlsOptions
+from services.shared.config.pem import CERTIFICATE, PemBlock
+from services.shared.net.tls_files import CertificatePair, load_pairs, load_roots
 
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
 _SUITES: Final = {
@@ -24,19 +28,66 @@ _SUITES: Final = {
 """OpenSSL names of TLS 1.2 suites. As in nats-server, TLS 1.3 suites are not configurable."""
 _CURVES: Final = {"CurveP256": "prime256v1", "CurveP384": "secp384r1", "CurveP521": "secp521r1"}
 """Curves that have different names in OpenSSL."""
+_WEAK_CHAIN_ERRORS: Final = ("CA_MD_TOO_WEAK", "CA_KEY_TOO_SMALL")
 
 
 def build_tls_context(options: TlsOptions) -> ssl.SSLContext:
     """Build a server context. Raise OSError or ValueError if the files or settings are unusable."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    return _build(ssl.PROTOCOL_TLS_SERVER, options)
+
+
+def build_client_context(options: TlsOptions) -> ssl.SSLContext:
+    """Build a client context. Raise OSError or ValueError if the files or settings are unusable."""
+    if options.ocsp_peer is not None:
+        raise ValueError("'ocsp_peer' is not supported for HTTP clients such as the URL resolver")
+    # `ssl.create_default_context` is strict from Python 3.13 on, and rejects certificates that nats-server accepts.
+    context = _build(ssl.PROTOCOL_TLS_CLIENT, options)
+    if options.insecure:
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        return context
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
+    context.hostname_checks_common_name = False
+    for root in load_roots(options):
+        with suppress(ssl.SSLError):  # As on the other ports, a malformed root is skipped.
+            context.load_verify_locations(cadata=root)
+    return context
+
+
+def describe_http_error(error: BaseException) -> str:
+    """Return the first message in a chain of exceptions. On trio, httpx gives a failed handshake none of its own."""
+    cause: BaseException | None = error
+    while cause is not None and not str(cause):
+        cause = cause.__cause__ or cause.__context__
+    return type(error).__name__ if cause is None else str(cause)
+
+
+def _build(protocol: int, options: TlsOptions) -> ssl.SSLContext:
+    context = ssl.SSLContext(protocol)
     context.minimum_version = _VERSIONS.get(options.min_version, ssl.TLSVersion.TLSv1_2)
     if options.cipher_suites:
         _choose_suites(context, options.cipher_suites)
     if options.curve_preferences:
         _choose_curve(context, options.curve_preferences)
-    for certificate in options.certificates:
-        context.load_cert_chain(certificate.cert_file, certificate.key_file)
+    for pair in load_pairs(options):
+        _use_pair(context, pair)
     return context
+
+
+def _use_pair(context: ssl.SSLContext, pair: CertificatePair) -> None:
+    # `ssl` loads keys only from a path, and only in strict PEM. A file in memory keeps the key off the disk.
+    with open(os.memfd_create("tls"), "wb", buffering=0) as file:
+        file.write(b"".join(PemBlock(kind=CERTIFICATE, der=der).encode() for der in pair.chain))
+        file.write(pair.key_block.encode())
+        path = f"/proc/self/fd/{file.fileno()}"
+        try:
+            context.load_cert_chain(path)
+        except ssl.SSLError as error:
+            if error.reason not in _WEAK_CHAIN_ERRORS or context.protocol != ssl.PROTOCOL_TLS_SERVER:
+                raise
+            # The client port serves such a chain too and leaves the verdict to the client.
+            suites = [suite["name"] for suite in context.get_ciphers()]
+            context.set_ciphers(":".join(("@SECLEVEL=0", *suites)))
+            context.load_cert_chain(path)
 
 
 def _choose_suites(context: ssl.SSLContext, suites: Sequence[str]) -> None:
@@ -55,4 +106,4 @@ def _choose_curve(context: ssl.SSLContext, curves: Sequence[str]) -> None:
         except ValueError:
             continue
         return
-    raise ValueError(f"curve_preferences has no curve supported by the HTTPS listener: {', '.join(curves)}")
+    raise ValueError(f"curve_preferences has no curve supported for HTTPS: {', '.join(curves)}")

@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeAlias
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.engine import tls
+from services.shared.net.tls_files import load_pairs, load_roots
 
 TlsServer: TypeAlias = tls.TlsServer
 TlsClient: TypeAlias = tls.TlsClient
@@ -42,11 +43,13 @@ class TlsHandshakeError(Exception):
 
 
 def build_tls_server(options: TlsOptions) -> TlsServer:
-    """Build a server configuration. Raise TlsConfigError (a ValueError) if the files or settings are unusable."""
+    """Build a server configuration. Raise ValueError if the files or settings are unusable."""
+    verify = options.verify or options.verify_and_map
     return tls.TlsServer(
-        certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],
-        ca_file=options.ca_file or None,
-        verify=options.verify or options.verify_and_map,
+        certificates=load_pairs(options),
+        roots=load_roots(options) if verify or options.ca_file else [],
+        system_roots=not options.ca_file,
+        verify=verify,
         min_version=options.min_version,
         cipher_suites=options.cipher_suites,
         curves=options.curve_preferences,
@@ -60,8 +63,9 @@ def build_tls_client(options: TlsOptions) -> TlsClient:
     The client presents its certificate on request, and verifies the server unless `insecure` is set.
     """
     return tls.TlsClient(
-        certificates=[(pair.cert_file, pair.key_file) for pair in options.certificates],
-        ca_file=options.ca_file or None,
+        certificates=load_pairs(options),
+        roots=load_roots(options) if not options.insecure or options.ca_file else [],
+        system_roots=not options.ca_file,
         insecure=options.insecure,
         min_version=options.min_version,
         cipher_suites=options.cipher_suites,

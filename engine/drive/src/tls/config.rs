@@ -1,20 +1,22 @@
 //! Server and client TLS configurations, built once and shared by sessions.
 
 use std::fmt;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::client::{Resumption, UnbufferedClientConnection};
-use rustls::crypto::{ring as ring_provider, CryptoProvider};
+use rustls::crypto::aws_lc_rs::Ticketer;
+use rustls::crypto::CryptoProvider;
 use rustls::server::UnbufferedServerConnection;
 use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
-use rustls_pki_types::ServerName;
+use rustls_pki_types::{ServerName, UnixTime};
 
-use super::certificate::{load_pair, ClientCertResolver, ServerCertResolver};
+use super::certificate::{CertificatePair, ClientCertResolver, Identity, ServerCertResolver};
 use super::error::{TlsConfigError, TlsError};
 use super::names::{choose_curves, choose_suites};
+use super::provider::provider;
 use super::session::TlsSession;
-use super::verify::{client_verifier, server_verifier};
+use super::trust::{Roots, TrustStore};
+use super::verify::{ClientVerifier, ServerVerifier};
 
 static FROM_TLS12: [&SupportedProtocolVersion; 2] = [&rustls::version::TLS13, &rustls::version::TLS12];
 static FROM_TLS13: [&SupportedProtocolVersion; 1] = [&rustls::version::TLS13];
@@ -51,10 +53,10 @@ impl MinVersion {
 /// The `tls` block of a listener.
 #[derive(Debug, Clone, Default)]
 pub struct TlsServerSpec {
-    /// PEM paths of certificate chains and keys. A client gets the first compatible pair.
-    pub certificates: Vec<(PathBuf, PathBuf)>,
-    /// Roots for client certificates. Defaults to the system roots.
-    pub ca_pem: Option<PathBuf>,
+    /// Certificate chains and keys. A client gets the first compatible pair.
+    pub certificates: Vec<CertificatePair>,
+    /// Roots for client certificates.
+    pub roots: Roots,
     /// Whether clients must present a trusted certificate.
     pub verify: bool,
     /// Minimum protocol version.
@@ -73,36 +75,55 @@ pub struct TlsServerSpec {
 #[derive(Clone)]
 pub struct TlsServer {
     config: Arc<ServerConfig>,
+    identities: Arc<[Identity]>,
+    verifier: Option<Arc<ClientVerifier>>,
     pins: Arc<[[u8; 32]]>,
 }
 
 impl TlsServer {
-    /// Loads the files and validates cipher and curve names. Error messages match nats-server.
+    /// Parses the certificates and validates cipher and curve names. Error messages match nats-server.
     pub fn build(spec: &TlsServerSpec) -> Result<Self, TlsConfigError> {
-        let mut provider = ring_provider::default_provider();
+        let mut provider = provider();
         choose_suites(&mut provider, &spec.cipher_suites)?;
         choose_curves(&mut provider, &spec.curves)?;
-        let resolver = ServerCertResolver {
-            certificates: load_pairs(&provider, &spec.certificates)?,
-            suites: provider.cipher_suites.clone(),
-        };
-        let provider = Arc::new(provider);
-        let builder = ServerConfig::builder_with_provider(provider.clone())
+        if spec.certificates.is_empty() {
+            return Err(TlsConfigError::NoCertificate);
+        }
+        let identities: Arc<[Identity]> = load_pairs(&provider, &spec.certificates)?.into();
+        let resolver = ServerCertResolver { identities: identities.clone(), suites: provider.cipher_suites.clone() };
+        let trust = TrustStore::new(&spec.roots)?;
+        let verifier = spec.verify.then(|| Arc::new(ClientVerifier(trust)));
+        let builder = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(spec.min_version.versions())
             .map_err(rustls_error)?;
-        let builder = if spec.verify {
-            builder.with_client_cert_verifier(client_verifier(&provider, spec.ca_pem.as_deref())?)
-        } else {
-            if let Some(path) = &spec.ca_pem {
-                super::certificate::load_roots(path)?;
-            }
-            builder.with_no_client_auth()
+        let builder = match &verifier {
+            Some(verifier) => builder.with_client_cert_verifier(verifier.clone()),
+            None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_cert_resolver(Arc::new(resolver));
         config.ignore_client_order = true;
-        config.ticketer = ring_provider::Ticketer::new().map_err(rustls_error)?;
+        config.ticketer = Ticketer::new().map_err(rustls_error)?;
         config.send_tls13_tickets = 1;
-        Ok(Self { config: Arc::new(config), pins: spec.pinned_sha256.clone().into() })
+        Ok(Self { config: Arc::new(config), identities, verifier, pins: spec.pinned_sha256.clone().into() })
+    }
+
+    /// Sets the OCSP response that later handshakes send with the certificate `leaf` (DER), if this server has it.
+    pub fn set_staple(&self, leaf: &[u8], response: &[u8]) {
+        for identity in self.identities.iter().filter(|identity| identity.leaf_der() == leaf) {
+            identity.set_staple(response.to_vec());
+        }
+    }
+
+    /// Verifies the certificates that a client presented again, and returns the chain from its leaf to a root.
+    ///
+    /// Sessions do not keep the chain, and a resumed one never built it. The result is empty without `verify`.
+    pub fn verified_chain(&self, presented: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, TlsError> {
+        match (&self.verifier, presented.split_first()) {
+            (Some(verifier), Some((leaf, intermediates))) => {
+                Ok(verifier.chain(leaf, intermediates, UnixTime::now())?)
+            }
+            _ => Ok(Vec::new()),
+        }
     }
 
     /// Starts the server's side of a session.
@@ -120,10 +141,10 @@ impl fmt::Debug for TlsServer {
 /// The `tls` block of an outbound connection.
 #[derive(Debug, Clone, Default)]
 pub struct TlsClientSpec {
-    /// PEM paths of client certificate chains and keys, presented if the server asks.
-    pub certificates: Vec<(PathBuf, PathBuf)>,
-    /// Roots for the server certificate. Defaults to the system roots.
-    pub ca_pem: Option<PathBuf>,
+    /// Client certificate chains and keys, presented if the server asks.
+    pub certificates: Vec<CertificatePair>,
+    /// Roots for the server certificate.
+    pub roots: Roots,
     /// Whether to skip certificate verification.
     pub insecure: bool,
     /// Minimum protocol version.
@@ -139,34 +160,38 @@ pub struct TlsClientSpec {
 /// Configuration shared by outbound sessions.
 #[derive(Clone)]
 pub struct TlsClient {
-    config: Arc<ClientConfig>,
+    config: ClientConfig,
+    /// `None` with `insecure`.
+    trust: Option<Arc<TrustStore>>,
     pins: Arc<[[u8; 32]]>,
 }
 
 impl TlsClient {
-    /// Loads the files and validates cipher and curve names. Error messages match nats-server.
+    /// Parses the certificates and validates cipher and curve names. Error messages match nats-server.
     pub fn build(spec: &TlsClientSpec) -> Result<Self, TlsConfigError> {
-        let mut provider = ring_provider::default_provider();
+        let mut provider = provider();
         choose_suites(&mut provider, &spec.cipher_suites)?;
         choose_curves(&mut provider, &spec.curves)?;
-        let certificates =
-            if spec.certificates.is_empty() { Vec::new() } else { load_pairs(&provider, &spec.certificates)? };
-        let provider = Arc::new(provider);
-        let mut config = ClientConfig::builder_with_provider(provider.clone())
+        let certificates = load_pairs(&provider, &spec.certificates)?;
+        let trust = Some(Arc::new(TrustStore::new(&spec.roots)?)).filter(|_| !spec.insecure);
+        let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(spec.min_version.versions())
             .map_err(rustls_error)?
             .dangerous()
-            .with_custom_certificate_verifier(server_verifier(&provider, spec.ca_pem.as_deref(), spec.insecure)?)
+            .with_custom_certificate_verifier(new_verifier(trust.clone()))
             .with_client_cert_resolver(Arc::new(ClientCertResolver(certificates)));
         // Connections between servers are few and long-lived.
         config.resumption = Resumption::disabled();
-        Ok(Self { config: Arc::new(config), pins: spec.pinned_sha256.clone().into() })
+        Ok(Self { config, trust, pins: spec.pinned_sha256.clone().into() })
     }
 
     /// Starts a client session for `host`, a name or IP address. The ClientHello is queued as output.
     pub fn dial(&self, host: &str) -> Result<TlsSession, TlsError> {
         let name = ServerName::try_from(host.to_owned()).map_err(|_| TlsError::InvalidServerName(host.to_owned()))?;
-        TlsSession::new_client(UnbufferedClientConnection::new(self.config.clone(), name)?, self.pins.clone())
+        // Each session has its own verifier, because rustls shows the staple to nothing else.
+        let (mut config, verifier) = (self.config.clone(), new_verifier(self.trust.clone()));
+        config.dangerous().set_certificate_verifier(verifier.clone());
+        TlsSession::new_client(UnbufferedClientConnection::new(Arc::new(config), name)?, verifier, self.pins.clone())
     }
 }
 
@@ -180,21 +205,17 @@ fn rustls_error(error: rustls::Error) -> TlsConfigError {
     TlsConfigError::Library(error.to_string())
 }
 
-fn load_pairs(
-    provider: &CryptoProvider,
-    pairs: &[(PathBuf, PathBuf)],
-) -> Result<Vec<Arc<rustls::sign::CertifiedKey>>, TlsConfigError> {
-    if pairs.is_empty() {
-        return Err(TlsConfigError::NoCertificate);
-    }
+fn new_verifier(trust: Option<Arc<TrustStore>>) -> Arc<ServerVerifier> {
+    Arc::new(ServerVerifier { trust, evidence: OnceLock::new() })
+}
+
+fn load_pairs(provider: &CryptoProvider, pairs: &[CertificatePair]) -> Result<Vec<Identity>, TlsConfigError> {
     let position = |index: usize| match pairs.len() {
         1 => String::new(),
         count => format!(" {}/{count}", index + 1),
     };
-    let load = |(index, (cert, key)): (usize, &(PathBuf, PathBuf))| {
-        load_pair(provider, cert, key)
-            .map(Arc::new)
-            .map_err(|reason| TlsConfigError::Pair { position: position(index), reason })
+    let load = |(index, pair)| {
+        Identity::load(provider, pair).map_err(|reason| TlsConfigError::Pair { position: position(index), reason })
     };
     pairs.iter().enumerate().map(load).collect()
 }

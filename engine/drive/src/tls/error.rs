@@ -1,23 +1,12 @@
 //! TLS errors, worded as in nats-server.
 
 use std::fmt;
-use std::io;
-use std::path::PathBuf;
 
 use rustls::{AlertDescription, CertificateError, InvalidMessage, PeerIncompatible};
 
 /// An invalid TLS configuration. The message is shown with the config file and line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TlsConfigError {
-    /// A configured file cannot be read.
-    File {
-        /// `open` or `read`.
-        operation: &'static str,
-        /// The path as configured.
-        path: PathBuf,
-        /// The OS error message.
-        reason: String,
-    },
     /// A certificate and key pair is invalid.
     Pair {
         /// The pair's position, such as ` 2/3`, or empty if there is only one.
@@ -27,8 +16,6 @@ pub enum TlsConfigError {
     },
     /// `ca_file` contains no usable root certificate.
     RootCa,
-    /// Verification is required, but there is no `ca_file` and the system has no roots.
-    NoSystemRoots,
     /// No certificate is configured.
     NoCertificate,
     /// Unknown cipher suite name.
@@ -37,8 +24,6 @@ pub enum TlsConfigError {
     UnsupportedCipher(String),
     /// Unknown curve name.
     UnrecognizedCurve(String),
-    /// A curve that only nats-server supports.
-    UnsupportedCurve(String),
     /// A version below 1.2.
     UnsupportedVersion(String),
     /// Unknown version string.
@@ -52,15 +37,9 @@ pub enum TlsConfigError {
 /// An error in a certificate and key pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PairError {
-    /// A file cannot be read.
-    File(Box<TlsConfigError>),
-    /// The certificate file holds no PEM.
-    NoCertificatePem,
-    /// The key file holds no PEM.
-    NoKeyPem,
-    /// The key file holds a certificate.
-    CertificateAsKey,
-    /// The key is encrypted or in an unknown format.
+    /// The key is too weak or of an unsupported type; the text says which.
+    UnusableKey(String),
+    /// The key is in an unknown format.
     InvalidKey,
     /// The certificate cannot be parsed.
     InvalidCertificate,
@@ -70,29 +49,11 @@ pub enum PairError {
     KeyTypeMismatch,
 }
 
-impl TlsConfigError {
-    /// An I/O error on `path`.
-    pub(crate) fn file(path: &std::path::Path, error: &io::Error) -> Self {
-        let operation = if error.kind() == io::ErrorKind::IsADirectory { "read" } else { "open" };
-        Self::File { operation, path: path.to_path_buf(), reason: plain_reason(error) }
-    }
-}
-
-/// Formats an OS error in lower case and without its number: `no such file or directory`.
-fn plain_reason(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let mut chars = text.chars();
-    chars.next().map(|first| first.to_lowercase().chain(chars).collect()).unwrap_or_default()
-}
-
 impl fmt::Display for TlsConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File { operation, path, reason } => write!(f, "{operation} {}: {reason}", path.display()),
             Self::Pair { position, reason } => write!(f, "error parsing X509 certificate/key pair{position}: {reason}"),
             Self::RootCa => f.write_str("failed to parse root ca certificate"),
-            Self::NoSystemRoots => f.write_str("'verify' needs a 'ca_file': this system has no root certificates"),
             Self::NoCertificate => f.write_str("missing 'cert_file' in TLS configuration"),
             Self::UnrecognizedCipher(name) => write!(f, "unrecognized cipher {name}"),
             Self::UnsupportedCipher(name) => write!(
@@ -100,9 +61,6 @@ impl fmt::Display for TlsConfigError {
                 "cipher suite {name} is not supported: use an ECDHE suite with AES-GCM or CHACHA20-POLY1305, or a TLS 1.3 suite"
             ),
             Self::UnrecognizedCurve(name) => write!(f, "unrecognized curve preference {name}"),
-            Self::UnsupportedCurve(name) => {
-                write!(f, "curve preference {name} is not supported: use X25519, CurveP256 or CurveP384")
-            }
             Self::UnsupportedVersion(name) => write!(f, "unsupported TLS version: TLS {name}"),
             Self::UnknownVersion(name) => write!(f, "unknown version: {name}"),
             Self::BadPin(pin) => write!(
@@ -117,10 +75,7 @@ impl fmt::Display for TlsConfigError {
 impl fmt::Display for PairError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::File(error) => return error.fmt(f),
-            Self::NoCertificatePem => "tls: failed to find any PEM data in certificate input",
-            Self::NoKeyPem => "tls: failed to find any PEM data in key input",
-            Self::CertificateAsKey => "tls: found a certificate rather than a key in the PEM for the private key",
+            Self::UnusableKey(reason) => reason,
             Self::InvalidKey => "tls: failed to parse private key",
             Self::InvalidCertificate => "x509: malformed certificate",
             Self::KeyMismatch => "tls: private key does not match public key",
@@ -232,25 +187,12 @@ fn write_protocol(f: &mut fmt::Formatter<'_>, error: &rustls::Error) -> fmt::Res
 
 fn write_certificate(f: &mut fmt::Formatter<'_>, reason: &CertificateError) -> fmt::Result {
     match reason {
-        // A CA with the same name but a different key shows up as a bad signature.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            f.write_str("x509: certificate signed by unknown authority")
-        }
-        CertificateError::Expired
-        | CertificateError::ExpiredContext { .. }
-        | CertificateError::NotValidYet
-        | CertificateError::NotValidYetContext { .. } => {
-            f.write_str("x509: certificate has expired or is not yet valid")?;
-            match reason {
-                CertificateError::ExpiredContext { .. } | CertificateError::NotValidYetContext { .. } => {
-                    write!(f, ": {reason}")
-                }
-                _ => Ok(()),
-            }
-        }
-        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            f.write_str("x509: certificate specifies an incompatible key usage")
-        }
+        CertificateError::UnknownIssuer => f.write_str("x509: certificate signed by unknown authority"),
+        CertificateError::BadSignature => f.write_str("the handshake is not signed with the certificate's key"),
+        CertificateError::BadEncoding => f.write_str("x509: malformed certificate"),
+        CertificateError::Expired => f.write_str("x509: certificate has expired or is not yet valid"),
+        CertificateError::InvalidPurpose => f.write_str("x509: certificate specifies an incompatible key usage"),
+        CertificateError::Other(reason) => write!(f, "x509: {reason}"),
         other => write!(f, "x509: {other}"),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A [`TlsSession`] is sans-IO: it takes ciphertext, produces plaintext and ciphertext, and never blocks. The control
 //! plane drives the handshake. The session then moves with its socket to a forwarding thread, which decrypts in its
-//! read buffer and encrypts directly into its output buffer. It uses rustls's unbuffered API with the `ring` provider.
+//! read buffer and encrypts directly into its output buffer. It uses rustls's unbuffered API on AWS-LC.
 //!
 //! No input can make a session panic, buffering of incomplete records and handshakes is bounded, and an idle session
 //! owns no buffers. The caller handles sockets and timeouts. ALPN and early data are not supported.
@@ -12,11 +12,16 @@ mod certificate;
 mod config;
 mod error;
 mod names;
+mod provider;
 mod session;
+mod trust;
 mod verify;
+mod x509;
 
 pub use batch::encrypt_batch;
+pub use certificate::CertificatePair;
 pub use config::{MinVersion, TlsClient, TlsClientSpec, TlsServer, TlsServerSpec};
 pub use error::{TlsConfigError, TlsError};
 pub use session::{TlsSession, BUFFER_BYTES_MAX, HANDSHAKE_BYTES_MAX, RECORD_PLAIN_BYTES_MAX};
-pub use verify::{parse_pin, spki_sha256};
+pub use trust::Roots;
+pub use verify::{parse_pin, spki_sha256, PeerEvidence};

@@ -4,6 +4,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::{CipherSuite, NamedGroup, ProtocolVersion, SupportedCipherSuite};
 
 use super::error::TlsConfigError;
+use super::provider::SECP384R1_MLKEM1024;
 
 /// Supported suites, in order of preference on CPUs with AES instructions.
 const SUITES: [(&str, CipherSuite); 9] = [
@@ -45,7 +46,7 @@ const CURVES: [(&str, NamedGroup); 7] = [
     ("CurveP521", NamedGroup::secp521r1),
     ("X25519MLKEM768", NamedGroup::X25519MLKEM768),
     ("SecP256r1MLKEM768", NamedGroup::secp256r1MLKEM768),
-    ("SecP384r1MLKEM1024", NamedGroup::Unknown(0x11ed)),
+    ("SecP384r1MLKEM1024", SECP384R1_MLKEM1024),
 ];
 
 /// Orders the suites of `provider` and keeps the TLS 1.2 suites that `names` lists; an empty list keeps all.
@@ -95,13 +96,9 @@ pub(crate) fn choose_curves(provider: &mut CryptoProvider, names: &[String]) -> 
     }
     let mut groups = Vec::new();
     for name in names {
-        let Some((_, group)) = CURVES.iter().find(|(known, _)| known == name) else {
-            return Err(TlsConfigError::UnrecognizedCurve(name.clone()));
-        };
-        match provider.kx_groups.iter().find(|supported| supported.name() == *group) {
-            Some(supported) => groups.push(*supported),
-            None => return Err(TlsConfigError::UnsupportedCurve(name.clone())),
-        }
+        let group = CURVES.iter().find(|(known, _)| known == name).map(|(_, group)| *group);
+        let supported = provider.kx_groups.iter().find(|supported| Some(supported.name()) == group);
+        groups.push(*supported.ok_or_else(|| TlsConfigError::UnrecognizedCurve(name.clone()))?);
     }
     provider.kx_groups = groups;
     Ok(())

@@ -15,7 +15,7 @@ use rustls::CommonState;
 
 use super::error::TlsError;
 use super::names::{suite_name, version_name};
-use super::verify::is_pinned;
+use super::verify::{is_pinned, PeerEvidence, ServerVerifier};
 
 /// Maximum plaintext per record.
 pub const RECORD_PLAIN_BYTES_MAX: usize = 16_384;
@@ -35,7 +35,7 @@ const CONTENT_HANDSHAKE: u8 = 22;
 /// Unifies the server and client connection types of rustls.
 enum Side {
     Server(Box<UnbufferedServerConnection>),
-    Client(Box<UnbufferedClientConnection>),
+    Client(Box<UnbufferedClientConnection>, Arc<ServerVerifier>),
 }
 
 /// Processes the records in a buffer and evaluates the same body for either side.
@@ -46,7 +46,7 @@ macro_rules! process_records {
                 let $status = connection.process_tls_records($buffer);
                 $body
             }
-            Side::Client(connection) => {
+            Side::Client(connection, _) => {
                 let $status = connection.process_tls_records($buffer);
                 $body
             }
@@ -93,8 +93,12 @@ impl TlsSession {
     }
 
     /// Creates a client session with the ClientHello queued as output.
-    pub(crate) fn new_client(connection: UnbufferedClientConnection, pins: Arc<[[u8; 32]]>) -> Result<Self, TlsError> {
-        let mut session = Self::new(Side::Client(Box::new(connection)), pins);
+    pub(crate) fn new_client(
+        connection: UnbufferedClientConnection,
+        verifier: Arc<ServerVerifier>,
+        pins: Arc<[[u8; 32]]>,
+    ) -> Result<Self, TlsError> {
+        let mut session = Self::new(Side::Client(Box::new(connection), verifier), pins);
         session.collect_output()?;
         Ok(session)
     }
@@ -297,7 +301,7 @@ impl TlsSession {
     fn state(&self) -> &CommonState {
         match &self.side {
             Side::Server(connection) => connection,
-            Side::Client(connection) => connection,
+            Side::Client(connection, _) => connection,
         }
     }
 
@@ -416,6 +420,11 @@ impl TlsSession {
         !self.peer_accepted
     }
 
+    /// Returns true if this side dialled.
+    pub fn is_client(&self) -> bool {
+        matches!(self.side, Side::Client(..))
+    }
+
     /// Returns true if the peer sent `close_notify`.
     pub fn is_peer_closed(&self) -> bool {
         self.peer_closed
@@ -443,6 +452,14 @@ impl TlsSession {
     /// Returns the peer's certificate chain, leaf first.
     pub fn peer_certificates_der(&self) -> Vec<Vec<u8>> {
         self.state().peer_certificates().unwrap_or_default().iter().map(|der| der.to_vec()).collect()
+    }
+
+    /// Returns the verified chain and the staple of the server, once an outbound session has received them.
+    pub fn server_evidence(&self) -> Option<&PeerEvidence> {
+        match &self.side {
+            Side::Server(_) => None,
+            Side::Client(_, verifier) => verifier.evidence.get(),
+        }
     }
 
     /// Returns the negotiated version: `1.2` or `1.3`.

@@ -1,24 +1,22 @@
 //! Peer verification against root certificates and pinned keys.
 
-use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use aws_lc_rs::digest::{digest, SHA256};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::WebPkiServerVerifier;
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature, CryptoProvider};
-use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
+use rustls_pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 
-use super::certificate::{load_roots, load_system_roots};
 use super::error::TlsConfigError;
+use super::provider::signature_algorithms;
+use super::trust::{check_key, is_for_name, rejection, TrustStore};
+use super::x509::{Certificate, Purpose};
 
 /// Returns the SHA-256 of a certificate's DER SubjectPublicKeyInfo, or `None` if it cannot be parsed.
 pub fn spki_sha256(certificate: &[u8]) -> Option<[u8; 32]> {
-    let certificate = CertificateDer::from(certificate);
-    let spki = ParsedCertificate::try_from(&certificate).ok()?.subject_public_key_info();
-    ring::digest::digest(&ring::digest::SHA256, spki.as_ref()).as_ref().try_into().ok()
+    digest(&SHA256, &Certificate::parse(certificate)?.spki()?).as_ref().try_into().ok()
 }
 
 /// Returns true if the peer has a leaf certificate with a pinned key.
@@ -40,53 +38,96 @@ pub fn parse_pin(text: &str) -> Result<[u8; 32], TlsConfigError> {
     Ok(pin)
 }
 
-/// Builds a verifier that requires a client certificate chaining to `ca_pem`, or by default to the system roots.
-pub(crate) fn client_verifier(
-    provider: &Arc<CryptoProvider>,
-    ca_pem: Option<&Path>,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsConfigError> {
-    let roots: RootCertStore = match ca_pem {
-        Some(path) => load_roots(path)?,
-        None => load_system_roots()?,
-    };
-    let builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-    // Naming every root of the system in the certificate request would cost each handshake some 15 KiB.
-    let builder = if ca_pem.is_some() { builder } else { builder.clear_root_hint_subjects() };
-    builder.build().map_err(|error| TlsConfigError::Library(error.to_string()))
+/// What a verifier learned about the peer of one session, for the caller's revocation checks.
+#[derive(Debug, Clone, Default)]
+pub struct PeerEvidence {
+    /// The verified chain in DER, from the leaf to its root. Empty if verification is off.
+    pub chain: Vec<Vec<u8>>,
+    /// The OCSP response that a server sent with its certificate, or nothing. It is not verified.
+    pub staple: Vec<u8>,
 }
 
-/// Builds a verifier that requires a certificate for the dialled name chaining to `ca_pem`, or by default to the system
-/// roots. With `insecure`, the server only has to prove that it holds the certificate's key.
-pub(crate) fn server_verifier(
-    provider: &Arc<CryptoProvider>,
-    ca_pem: Option<&Path>,
-    insecure: bool,
-) -> Result<Arc<dyn ServerCertVerifier>, TlsConfigError> {
-    if insecure {
-        return Ok(Arc::new(InsecureVerifier(provider.clone())));
-    }
-    let roots = match ca_pem {
-        Some(path) => load_roots(path)?,
-        None => load_system_roots()?,
-    };
-    let builder = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-    let verifier = builder.build().map_err(|error| TlsConfigError::Library(error.to_string()))?;
-    Ok(verifier)
-}
-
-/// Accepts any certificate (`insecure: true`).
+/// Requires a client certificate with a trusted chain.
 #[derive(Debug)]
-struct InsecureVerifier(Arc<CryptoProvider>);
+pub(crate) struct ClientVerifier(pub(crate) TrustStore);
 
-impl ServerCertVerifier for InsecureVerifier {
+impl ClientVerifier {
+    /// Returns the chain from `leaf` to its root.
+    pub(crate) fn chain(
+        &self,
+        leaf: &[u8],
+        intermediates: &[impl AsRef<[u8]>],
+        now: UnixTime,
+    ) -> Result<Vec<Vec<u8>>, Error> {
+        Ok(self.0.verify(&parse_leaf(leaf)?, intermediates, Purpose::Client, now)?)
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.0.hints()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.chain(leaf, intermediates, now).map(|_| ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, leaf, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature_with_raw_key(message, &public_key(leaf)?, signature, signature_algorithms())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        signature_algorithms().supported_schemes()
+    }
+}
+
+/// Requires of one session's server a trusted certificate for the dialled name.
+///
+/// Without `trust` (`insecure: true`), the server only has to prove that it holds the certificate's key.
+#[derive(Debug)]
+pub(crate) struct ServerVerifier {
+    pub(crate) trust: Option<Arc<TrustStore>>,
+    pub(crate) evidence: OnceLock<PeerEvidence>,
+}
+
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
-        _leaf: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
-        _ocsp: &[u8],
-        _now: UnixTime,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        staple: &[u8],
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        let leaf = parse_leaf(leaf)?;
+        let mut chain = Vec::new();
+        if let Some(trust) = &self.trust {
+            chain = trust.verify(&leaf, intermediates, Purpose::Server, now)?;
+            if !is_for_name(&leaf, name) {
+                let name = name.to_str();
+                return Err(rejection(format!("certificate is not valid for {name}: no subjectAltName matches")).into());
+            }
+        }
+        self.evidence.get_or_init(|| PeerEvidence { chain, staple: staple.to_vec() });
         Ok(ServerCertVerified::assertion())
     }
 
@@ -96,7 +137,7 @@ impl ServerCertVerifier for InsecureVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, &self.0.signature_verification_algorithms)
+        verify_tls12_signature(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -105,10 +146,43 @@ impl ServerCertVerifier for InsecureVerifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, &self.0.signature_verification_algorithms)
+        verify_tls13_signature_with_raw_key(message, &public_key(leaf)?, signature, signature_algorithms())
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
+        signature_algorithms().supported_schemes()
+    }
+}
+
+fn parse_leaf(der: &[u8]) -> Result<Certificate, CertificateError> {
+    let leaf = Certificate::parse(der).ok_or(CertificateError::BadEncoding)?;
+    check_key(&leaf).map_err(rejection)?;
+    Ok(leaf)
+}
+
+/// Extracts the key, because the signature checks of rustls cannot parse a version 1 certificate.
+fn public_key(leaf: &[u8]) -> Result<SubjectPublicKeyInfoDer<'static>, CertificateError> {
+    Certificate::parse(leaf).and_then(|leaf| leaf.spki()).map(Into::into).ok_or(CertificateError::BadEncoding)
+}
+
+/// In TLS 1.2 an ECDSA scheme names only the hash, so each of its algorithms is tried.
+fn verify_tls12_signature(
+    message: &[u8],
+    leaf: &[u8],
+    signature: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let spki = public_key(leaf)?;
+    let key = webpki::RawPublicKeyEntity::try_from(&spki).map_err(|_| CertificateError::BadEncoding)?;
+    let is_tls13_only = matches!(
+        signature.scheme,
+        SignatureScheme::ML_DSA_44 | SignatureScheme::ML_DSA_65 | SignatureScheme::ML_DSA_87
+    );
+    let (_, algorithms) = (signature_algorithms().mapping.iter())
+        .find(|(scheme, _)| *scheme == signature.scheme && !is_tls13_only)
+        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    if algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature.signature()).is_ok()) {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
     }
 }

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 
 fn client_spec(authority: &Authority) -> TlsClientSpec {
-    TlsClientSpec { ca_pem: Some(authority.ca_pem.clone()), ..TlsClientSpec::default() }
+    TlsClientSpec { roots: authority.roots(), ..TlsClientSpec::default() }
 }
 
 /// Runs a handshake and returns the sessions, the server's result and the client's result.
@@ -44,7 +44,7 @@ fn text(outcome: Result<(), TlsError>) -> String {
 #[test]
 fn peers_exchange_certificates() {
     let authority = Authority::new();
-    let server = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
+    let server = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
     let client = TlsClientSpec { certificates: vec![authority.client("route")], ..client_spec(&authority) };
     for min_version in [MinVersion::Tls12, MinVersion::Tls13] {
         let (sessions, server_result, client_result) =
@@ -53,8 +53,8 @@ fn peers_exchange_certificates() {
         assert!(!sessions.accepted.is_handshaking() && !sessions.dialled.is_handshaking());
         assert_eq!(sessions.dialled.version(), Some("1.3"));
         assert_eq!(sessions.dialled.cipher(), sessions.accepted.cipher());
-        assert_eq!(sessions.accepted.peer_certificate_der().unwrap(), der_of(&client.certificates[0].0).to_vec());
-        assert_eq!(sessions.dialled.peer_certificate_der().unwrap(), der_of(&server.certificates[0].0).to_vec());
+        assert_eq!(sessions.accepted.peer_certificate_der().unwrap(), leaf_of(&client.certificates[0]).to_vec());
+        assert_eq!(sessions.dialled.peer_certificate_der().unwrap(), leaf_of(&server.certificates[0]).to_vec());
         assert_eq!((sessions.dialled.buffered_bytes(), sessions.dialled.is_resumed()), (0, false));
     }
 }
@@ -111,7 +111,7 @@ fn untrusted_server_is_rejected_unless_insecure() {
 #[test]
 fn server_only_certificate_fails_client_auth() {
     let authority = Authority::new();
-    let server = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
+    let server = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
     let key = KeyPair::generate().unwrap();
     for (pair, fault) in [
         (None, "tls: client didn't provide a certificate"),
@@ -130,7 +130,7 @@ fn server_only_certificate_fails_client_auth() {
 fn server_key_must_match_pin() {
     let authority = Authority::new();
     let server = authority.spec();
-    let own = spki_sha256(&der_of(&server.certificates[0].0)).unwrap();
+    let own = spki_sha256(&leaf_of(&server.certificates[0])).unwrap();
     let other = parse_pin(&"ab".repeat(32)).unwrap();
     for (pins, is_valid) in [(vec![other, own], true), (vec![other], false)] {
         let client = TlsClientSpec { pinned_sha256: pins, ..client_spec(&authority) };

@@ -1,86 +1,77 @@
 //! Invalid TLS configurations and their error messages.
 
-use std::path::PathBuf;
-
-use crate::tls_kit::{der_of, pem_of, Authority};
-use natsfleet_drive::tls::{parse_pin, MinVersion, TlsConfigError, TlsServer, TlsServerSpec};
+use crate::tls_kit::{Authority, Pair};
+use natsfleet_drive::tls::{parse_pin, MinVersion, Roots, TlsConfigError, TlsServer, TlsServerSpec};
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair};
 
 fn build_error(spec: &TlsServerSpec) -> String {
     TlsServer::build(spec).unwrap_err().to_string()
 }
 
-fn pair(cert: PathBuf, key: PathBuf) -> TlsServerSpec {
-    TlsServerSpec { certificates: vec![(cert, key)], ..TlsServerSpec::default() }
-}
-
-#[test]
-fn missing_or_invalid_files_are_reported() {
-    let authority = Authority::new();
-    let (cert, key) = authority.server("localhost");
-    let missing_path = authority.folder.path("nope");
-    let garbage = authority.folder.write("garbage", "garbage\n");
-    let prefix = "error parsing X509 certificate/key pair: ";
-    let missing = format!("{prefix}open {}: no such file or directory", missing_path.display());
-    assert_eq!(build_error(&pair(missing_path.clone(), key.clone())), missing);
-    assert_eq!(build_error(&pair(cert.clone(), missing_path)), missing);
-    let no_certificate = format!("{prefix}tls: failed to find any PEM data in certificate input");
-    assert_eq!(build_error(&pair(garbage.clone(), key.clone())), no_certificate);
-    assert_eq!(
-        build_error(&pair(cert.clone(), garbage)),
-        format!("{prefix}tls: failed to find any PEM data in key input")
-    );
-    assert_eq!(
-        build_error(&pair(cert.clone(), cert.clone())),
-        format!("{prefix}tls: found a certificate rather than a key in the PEM for the private key")
-    );
-    let directory = cert.parent().unwrap().to_path_buf();
-    assert_eq!(
-        build_error(&pair(directory.clone(), key)),
-        format!("{prefix}read {}: is a directory", directory.display())
-    );
-    let encrypted = authority
-        .folder
-        .write("encrypted", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMAA=\n-----END ENCRYPTED PRIVATE KEY-----\n");
-    assert_eq!(build_error(&pair(cert, encrypted)), format!("{prefix}tls: failed to parse private key"));
+fn serving(pair: Pair) -> TlsServerSpec {
+    TlsServerSpec { certificates: vec![pair], ..TlsServerSpec::default() }
 }
 
 #[test]
 fn mismatched_key_is_rejected() {
     let authority = Authority::new();
-    let (cert, key) = authority.server("a.example");
-    let (_, other) = authority.server("b.example");
+    let good = authority.server("a.example");
+    let bad = Pair { key: authority.server("b.example").key, ..good.clone() };
     assert_eq!(
-        build_error(&pair(cert.clone(), other.clone())),
+        build_error(&serving(bad.clone())),
         "error parsing X509 certificate/key pair: tls: private key does not match public key"
     );
-    let spec = TlsServerSpec { certificates: vec![(cert.clone(), key), (cert, other)], ..TlsServerSpec::default() };
+    let spec = TlsServerSpec { certificates: vec![good.clone(), bad], ..TlsServerSpec::default() };
     assert_eq!(
         build_error(&spec),
         "error parsing X509 certificate/key pair 2/2: tls: private key does not match public key"
     );
+    let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap().serialize_der();
+    assert_eq!(
+        build_error(&serving(Pair { key, ..good })),
+        "error parsing X509 certificate/key pair: tls: private key type does not match public key type"
+    );
 }
 
 #[test]
-fn malformed_certificate_is_rejected() {
-    let authority = Authority::new();
-    let (_, key) = authority.server("localhost");
-    let cert = authority.folder.write("bad.pem", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
-    assert_eq!(build_error(&pair(cert, key)), "error parsing X509 certificate/key pair: x509: malformed certificate");
+fn malformed_certificate_or_key_is_rejected() {
+    let good = Authority::new().server("localhost");
+    let prefix = "error parsing X509 certificate/key pair: ";
+    for chain in [vec![], vec![vec![]], vec![vec![0; 3]], vec![[&good.chain[0][..], &[0]].concat()]] {
+        assert_eq!(
+            build_error(&serving(Pair { chain, ..good.clone() })),
+            format!("{prefix}x509: malformed certificate")
+        );
+    }
+    let key = vec![0x30, 0];
+    assert_eq!(build_error(&serving(Pair { key, ..good })), format!("{prefix}tls: failed to parse private key"));
 }
 
 #[test]
 fn ca_file_is_validated_without_verify() {
     let authority = Authority::new();
-    let garbage = authority.folder.write("garbage", "garbage\n");
-    let missing_path = authority.folder.path("nope");
     for verify in [false, true] {
-        let spec = TlsServerSpec { verify, ca_pem: Some(garbage.clone()), ..authority.spec() };
+        let spec = TlsServerSpec { verify, roots: Roots::Configured(vec![b"garbage".to_vec()]), ..authority.spec() };
         assert_eq!(build_error(&spec), "failed to parse root ca certificate");
-        let spec = TlsServerSpec { verify, ca_pem: Some(missing_path.clone()), ..authority.spec() };
-        assert_eq!(build_error(&spec), format!("open {}: no such file or directory", missing_path.display()));
     }
     assert_eq!(build_error(&TlsServerSpec::default()), "missing 'cert_file' in TLS configuration");
+}
+
+#[test]
+fn changed_certificate_is_never_trusted() {
+    let authority = Authority::new();
+    let server =
+        TlsServer::build(&TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() }).unwrap();
+    let leaf = authority.client("alice").chain.remove(0);
+    let chain = server.verified_chain(std::slice::from_ref(&leaf)).unwrap();
+    assert_eq!(chain, [leaf.clone(), authority.certificate.to_vec()]);
+    for index in 0..leaf.len() {
+        for mask in [0x10, 0x80] {
+            let mut changed = leaf.clone();
+            changed[index] ^= mask;
+            assert!(server.verified_chain(&[changed]).is_err(), "byte {index}, mask {mask}");
+        }
+    }
 }
 
 #[test]
@@ -98,12 +89,6 @@ fn names_of_suites_and_curves_are_checked() {
         build_error(&TlsServerSpec { curves, ..authority.spec() })
     };
     assert_eq!(curves("P256"), "unrecognized curve preference P256");
-    for name in ["X25519MLKEM768", "SecP256r1MLKEM768", "SecP384r1MLKEM1024", "CurveP521"] {
-        assert_eq!(
-            curves(name),
-            format!("curve preference {name} is not supported: use X25519, CurveP256 or CurveP384")
-        );
-    }
 }
 
 #[test]
@@ -123,8 +108,8 @@ fn ed25519_and_p384_keys_are_supported() {
     let authority = Authority::new();
     for algorithm in [&rcgen::PKCS_ED25519, &rcgen::PKCS_ECDSA_P384_SHA384] {
         let key = KeyPair::generate_for(algorithm).unwrap();
-        let (cert, key) = authority.issue("localhost", &key, ExtendedKeyUsagePurpose::ServerAuth);
-        assert!(TlsServer::build(&pair(cert, key)).is_ok());
+        let pair = authority.issue("localhost", &key, ExtendedKeyUsagePurpose::ServerAuth);
+        assert!(TlsServer::build(&serving(pair)).is_ok());
     }
 }
 
@@ -167,12 +152,11 @@ fn version_1(der: &[u8]) -> Vec<u8> {
 #[test]
 fn v1_certificate_requires_matching_key() {
     let authority = Authority::new();
-    let (modern, key) = authority.server("localhost");
-    let cert = authority.folder.write("v1.pem", &pem_of(&version_1(&der_of(&modern))));
-    assert!(TlsServer::build(&pair(cert.clone(), key)).is_ok());
-    let (_, other) = authority.server("elsewhere");
+    let modern = authority.server("localhost");
+    let chain = vec![version_1(&modern.chain[0])];
+    assert!(TlsServer::build(&serving(Pair { chain: chain.clone(), ..modern })).is_ok());
     assert_eq!(
-        build_error(&pair(cert, other)),
+        build_error(&serving(Pair { chain, ..authority.server("elsewhere") })),
         "error parsing X509 certificate/key pair: tls: private key does not match public key"
     );
 }

@@ -90,11 +90,11 @@ fn peer_alert_is_reported_by_name() {
 fn flipping_any_byte_of_a_handshake_never_panics() {
     let authority = Authority::new();
     let identity = authority.client("alice");
-    let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
+    let spec = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
     let server = TlsServer::build(&spec).unwrap();
     for versions in [&TLS12, &TLS13] {
         let client_spec = ClientSpec { identity: Some(identity.clone()), ..ClientSpec::new(versions) };
-        let config = client_spec.config(&authority.ca_pem);
+        let config = client_spec.config(&authority);
         for (at, flip) in (0..2_000usize).step_by(5).flat_map(|at| [(at, 0xff), (at, 1 << (at % 8))]) {
             let mut client = rustls::ClientConnection::new(config.clone(), "localhost".try_into().unwrap()).unwrap();
             let mut session = server.accept().unwrap();

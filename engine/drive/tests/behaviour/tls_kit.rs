@@ -1,76 +1,43 @@
-//! TLS test support: certificates on disk and an in-memory client.
+//! TLS test support: certificates and an in-memory client.
 
 use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-use natsfleet_drive::tls::{TlsError, TlsServer, TlsServerSpec, TlsSession};
-use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
-use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_128_GCM};
+use aws_lc_rs::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_128_GCM};
+use natsfleet_drive::tls::{CertificatePair, Roots, TlsError, TlsServer, TlsServerSpec, TlsSession};
+use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use rustls::client::ClientConnection;
-use rustls::crypto::ring::default_provider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, ConnectionTrafficSecrets, RootCertStore};
-use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-/// A temporary directory that is removed on drop.
-pub struct TempDir(PathBuf);
-
-impl TempDir {
-    pub fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let name = format!("natsfleet-tls-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        Self(path)
-    }
-
-    pub fn path(&self, name: &str) -> PathBuf {
-        self.0.join(name)
-    }
-
-    pub fn write(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.path(name);
-        std::fs::write(&path, text).unwrap();
-        path
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// A test CA, with its certificate at `ca.pem`.
+/// A test CA.
 pub struct Authority {
-    pub folder: TempDir,
-    pub ca_pem: PathBuf,
+    pub certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Paths of a leaf certificate and its key.
-pub type Pair = (PathBuf, PathBuf);
+pub type Pair = CertificatePair;
 
 impl Authority {
     pub fn new() -> Self {
-        let folder = TempDir::new();
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![]).unwrap();
+        params.distinguished_name.push(DnType::OrganizationalUnitName, "authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let certificate = params.self_signed(&key).unwrap();
-        let ca_pem = folder.write("ca.pem", &certificate.pem());
-        Self { folder, ca_pem, issuer: Issuer::new(params, key) }
+        let certificate = params.self_signed(&key).unwrap().der().clone();
+        Self { certificate, issuer: Issuer::new(params, key) }
+    }
+
+    pub fn roots(&self) -> Roots {
+        Roots::Configured(vec![self.certificate.to_vec()])
     }
 
     pub fn issue(&self, name: &str, key: &KeyPair, usage: ExtendedKeyUsagePurpose) -> Pair {
         let mut params = CertificateParams::new(vec![name.to_owned()]).unwrap();
         params.extended_key_usages = vec![usage];
         let certificate = params.signed_by(key, &self.issuer).unwrap();
-        let stem = format!("{name}-{:?}", key.algorithm()).replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-        let cert = self.folder.write(&format!("{stem}.pem"), &certificate.pem());
-        (cert, self.folder.write(&format!("{stem}.key"), &key.serialize_pem()))
+        Pair { chain: vec![certificate.der().to_vec()], key: key.serialize_der() }
     }
 
     pub fn server(&self, name: &str) -> Pair {
@@ -87,24 +54,9 @@ impl Authority {
     }
 }
 
-/// The DER of the first certificate in a PEM file.
-pub fn der_of(path: &Path) -> CertificateDer<'static> {
-    CertificateDer::from_pem_file(path).unwrap()
-}
-
-/// A certificate as PEM.
-pub fn pem_of(der: &[u8]) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::from("-----BEGIN CERTIFICATE-----\n");
-    for group in der.chunks(3) {
-        let bits = group.iter().chain([0, 0].iter()).take(3).fold(0_usize, |bits, byte| bits << 8 | usize::from(*byte));
-        for position in 0..4 {
-            let digit =
-                if position <= group.len() { char::from(DIGITS[bits >> (18 - 6 * position) & 63]) } else { '=' };
-            text.push(digit);
-        }
-    }
-    text + "\n-----END CERTIFICATE-----\n"
+/// The leaf certificate of a pair.
+pub fn leaf_of(pair: &Pair) -> CertificateDer<'static> {
+    pair.chain[0].clone().into()
 }
 
 /// Configuration of a test client.
@@ -123,25 +75,25 @@ impl ClientSpec {
         Self { versions, identity: None, server_name: "localhost" }
     }
 
-    pub fn config(&self, ca_pem: &Path) -> Arc<ClientConfig> {
+    pub fn config(&self, authority: &Authority) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        roots.add(der_of(ca_pem)).unwrap();
+        roots.add(authority.certificate.clone()).unwrap();
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(self.versions)
             .unwrap()
             .with_root_certificates(roots);
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
-            Some((cert, key)) => {
-                builder.with_client_auth_cert(vec![der_of(cert)], PrivateKeyDer::from_pem_file(key).unwrap()).unwrap()
-            }
+            Some(pair) => builder
+                .with_client_auth_cert(vec![leaf_of(pair)], PrivateKeyDer::try_from(pair.key.clone()).unwrap())
+                .unwrap(),
         };
         config.enable_secret_extraction = true;
         Arc::new(config)
     }
 
-    pub fn connect(&self, ca_pem: &Path) -> ClientConnection {
-        let mut client = ClientConnection::new(self.config(ca_pem), self.server_name.try_into().unwrap()).unwrap();
+    pub fn connect(&self, authority: &Authority) -> ClientConnection {
+        let mut client = ClientConnection::new(self.config(authority), self.server_name.try_into().unwrap()).unwrap();
         client.set_buffer_limit(None);
         client
     }
@@ -198,7 +150,7 @@ pub fn connected(
     client: &ClientSpec,
 ) -> Result<(ClientConnection, TlsSession), TlsError> {
     let mut session = TlsServer::build(spec).unwrap().accept()?;
-    let mut client = client.connect(&authority.ca_pem);
+    let mut client = client.connect(authority);
     handshake(&mut client, &mut session)?;
     Ok((client, session))
 }

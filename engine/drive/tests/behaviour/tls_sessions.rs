@@ -87,7 +87,7 @@ fn batch_fills_records() {
 fn data_sent_with_handshake_is_kept() {
     let authority = Authority::new();
     let mut session = TlsServer::build(&authority.spec()).unwrap().accept().unwrap();
-    let mut client = ClientSpec::new(&TLS13).connect(&authority.ca_pem);
+    let mut client = ClientSpec::new(&TLS13).connect(&authority);
     session.receive(&client_output(&mut client)).unwrap();
     client_input(&mut client, &session_output(&mut session)).unwrap();
     let wire = client_encrypts(&mut client, b"CONNECT {}\r\nPING\r\n", 4);
@@ -101,18 +101,17 @@ fn data_sent_with_handshake_is_kept() {
 fn resumed_session_keeps_peer_certificate() {
     let authority = Authority::new();
     let identity = authority.client("alice");
-    let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
+    let spec = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
     let server = TlsServer::build(&spec).unwrap();
     for versions in [&TLS12, &TLS13] {
-        let config =
-            ClientSpec { identity: Some(identity.clone()), ..ClientSpec::new(versions) }.config(&authority.ca_pem);
+        let config = ClientSpec { identity: Some(identity.clone()), ..ClientSpec::new(versions) }.config(&authority);
         for expected in [HandshakeKind::Full, HandshakeKind::Resumed] {
             let mut client = rustls::ClientConnection::new(config.clone(), "localhost".try_into().unwrap()).unwrap();
             let mut session = server.accept().unwrap();
             handshake(&mut client, &mut session).unwrap();
             assert_eq!(client.handshake_kind(), Some(expected));
             assert_eq!(session.is_resumed(), expected == HandshakeKind::Resumed);
-            assert_eq!(session.peer_certificate_der().as_deref(), Some(der_of(&identity.0).as_ref()));
+            assert_eq!(session.peer_certificate_der().as_deref(), Some(leaf_of(&identity).as_ref()));
         }
     }
 }
@@ -122,7 +121,7 @@ fn verify_requires_trusted_certificate() {
     let authority = Authority::new();
     let other_ca = Authority::new();
     let untrusted = other_ca.client("mallory");
-    let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
+    let spec = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
     for client in both_versions() {
         let error = connected(&authority, &spec, &client).unwrap_err();
         assert_eq!(error.to_string(), "tls: client didn't provide a certificate");
@@ -144,9 +143,9 @@ fn verify_requires_trusted_certificate() {
 #[test]
 fn rejected_peer_receives_alert() {
     let authority = Authority::new();
-    let spec = TlsServerSpec { verify: true, ca_pem: Some(authority.ca_pem.clone()), ..authority.spec() };
+    let spec = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
     let mut session = TlsServer::build(&spec).unwrap().accept().unwrap();
-    let mut client = ClientSpec::new(&TLS13).connect(&authority.ca_pem);
+    let mut client = ClientSpec::new(&TLS13).connect(&authority);
     session.receive(&client_output(&mut client)).unwrap();
     client_input(&mut client, &session_output(&mut session)).unwrap();
     session.receive(&client_output(&mut client)).unwrap_err();
@@ -159,15 +158,10 @@ fn rejected_peer_receives_alert() {
 fn only_pinned_keys_pass() {
     let authority = Authority::new();
     let (alice, bob) = (authority.client("alice"), authority.client("bob"));
-    let pin = spki_sha256(&der_of(&alice.0)).unwrap();
+    let pin = spki_sha256(&leaf_of(&alice)).unwrap();
     let hex: String = pin.iter().map(|byte| format!("{byte:02X}")).collect();
     assert_eq!(parse_pin(&hex).unwrap(), pin);
-    let spec = TlsServerSpec {
-        verify: true,
-        ca_pem: Some(authority.ca_pem.clone()),
-        pinned_sha256: vec![pin],
-        ..authority.spec()
-    };
+    let spec = TlsServerSpec { verify: true, roots: authority.roots(), pinned_sha256: vec![pin], ..authority.spec() };
     for client in both_versions() {
         let pinned = ClientSpec { identity: Some(alice.clone()), ..client.clone() };
         assert!(connected(&authority, &spec, &pinned).is_ok());
@@ -182,7 +176,7 @@ fn data_from_unpinned_peer_is_discarded() {
     let authority = Authority::new();
     let spec = TlsServerSpec { pinned_sha256: vec![[7; 32]], ..authority.spec() };
     let mut session = TlsServer::build(&spec).unwrap().accept().unwrap();
-    let mut client = ClientSpec::new(&TLS13).connect(&authority.ca_pem);
+    let mut client = ClientSpec::new(&TLS13).connect(&authority);
     session.receive(&client_output(&mut client)).unwrap();
     client_input(&mut client, &session_output(&mut session)).unwrap();
     let wire = client_encrypts(&mut client, b"PUB x 0\r\n\r\n", 100);
@@ -239,11 +233,11 @@ fn first_matching_certificate_is_selected() {
         for (index, server_name) in ["a.example", "b.example", "c.example"].into_iter().enumerate() {
             let (client, _) =
                 connected(&authority, &spec, &ClientSpec { server_name, ..ClientSpec::new(versions) }).unwrap();
-            assert_eq!(client.peer_certificates().unwrap()[0], der_of(&certificates[index].0));
+            assert_eq!(client.peer_certificates().unwrap()[0], leaf_of(&certificates[index]));
         }
         let untrusted = ClientSpec { server_name: "z.example", ..ClientSpec::new(versions) };
         let mut session = TlsServer::build(&spec).unwrap().accept().unwrap();
-        let mut client = untrusted.connect(&authority.ca_pem);
+        let mut client = untrusted.connect(&authority);
         session.receive(&client_output(&mut client)).unwrap();
         let seen = client_input(&mut client, &session_output(&mut session)).unwrap_err();
         assert!(format!("{seen:?}").contains("a.example"), "client should reject the fallback certificate: {seen:?}");

@@ -14,6 +14,33 @@ class TlsCertificate(Struct, frozen=True, kw_only=True):
     key_file: str
 
 
+class OcspOptions(Struct, frozen=True, kw_only=True):
+    """The `ocsp` block, for stapling. `mode` is auto, must, always or never. `urls` override a certificate's own."""
+
+    mode: str = "auto"
+    urls: tuple[str, ...] = ()
+
+
+class OcspPeerOptions(Struct, frozen=True, kw_only=True):
+    """An enabled `ocsp_peer` block. `default_ttl_ns` is the validity of a response that names no next update."""
+
+    timeout_ns: int = 2 * SECOND
+    clock_skew_ns: int = 30 * SECOND
+    default_ttl_ns: int = 3600 * SECOND
+    warn_only: bool = False
+    unknown_is_good: bool = False
+    allow_when_ca_unreachable: bool = False
+
+
+class OcspCacheOptions(Struct, frozen=True, kw_only=True):
+    """The `ocsp_cache` block, for the responses about peers. `kind` is local or none."""
+
+    kind: str = "local"
+    directory: str = "_rc_"
+    preserve_revoked: bool = False
+    save_interval_ns: int = 300 * SECOND
+
+
 class TlsOptions(Struct, frozen=True, kw_only=True):
     """A `tls` block.
 
@@ -36,5 +63,6 @@ class TlsOptions(Struct, frozen=True, kw_only=True):
     pinned_certs: tuple[str, ...] = ()
     connection_rate_limit: int = 0
     handshake_first_delay_ns: int | None = None
+    ocsp_peer: OcspPeerOptions | None = None
     files_digest: str = ""
     """Digest of the referenced files, so that a reload detects renewed certificates."""

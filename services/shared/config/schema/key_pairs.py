@@ -1,17 +1,15 @@
 """Checks that a certificate matches its private key, without loading a TLS library.
 
-`-t` must report bad files with nats-server's messages, so this module parses just enough PEM and DER to compare public
-keys. Trust, validity dates and signatures are left to the TLS library. A private key that omits its public key (some EC
-keys) is assumed to match.
+Bad files are reported with their line in the configuration and nats-server's messages, so this module parses just enough
+DER to compare public keys. Key strength, trust, validity dates and signatures are left to the TLS library. A private
+key that omits or compresses its public key (some EC keys) is assumed to match.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Final, NamedTuple
 
-_PEM_BEGIN = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----[ \t]*\r?\n")
-_PEM_HEADER = re.compile(r"[^\n]*:[^\n]*\n")
+from services.shared.config.pem import PemError, parse_certificates, parse_chain, parse_key
 
 _SEQUENCE: Final = 0x30
 _INTEGER: Final = 0x02
@@ -41,11 +39,10 @@ class _PublicKey(NamedTuple):
 
 def check_key_pair(*, certificate_pem: bytes, key_pem: bytes) -> None:
     """Raise KeyPairError unless the certificate and key are well formed and match."""
-    certificates = _parse_pem(certificate_pem)
-    chain = [der for kind, der in certificates if kind == "CERTIFICATE"]
-    if not chain:
-        raise KeyPairError(_no_certificate([kind for kind, _ in certificates]))
-    key = _find_key(_parse_pem(key_pem))
+    try:
+        chain, key = parse_chain(certificate_pem), parse_key(key_pem).der
+    except PemError as error:
+        raise KeyPairError(str(error)) from None
     public_keys = [_certificate_public_key(der) for der in chain]
     private = _derive_public_key(key)
     if public_keys[0].algorithm != private.algorithm:
@@ -55,65 +52,14 @@ def check_key_pair(*, certificate_pem: bytes, key_pem: bytes) -> None:
 
 
 def contains_certificate(pem: bytes) -> bool:
-    """Return whether the PEM bundle contains at least one well-formed certificate."""
-    for kind, der in _parse_pem(pem):
-        if kind == "CERTIFICATE":
-            try:
-                _certificate_public_key(der)
-            except KeyPairError:
-                continue
-            return True
-    return False
-
-
-def _no_certificate(skipped: list[str]) -> str:
-    if not skipped:
-        return "tls: failed to find any PEM data in certificate input"
-    if len(skipped) == 1 and skipped[0].endswith("PRIVATE KEY"):
-        return (
-            "tls: failed to find certificate PEM data in certificate input, but did find a private key; "
-            "PEM inputs may have been switched"
-        )
-    return (
-        'tls: failed to find "CERTIFICATE" PEM block in certificate input after skipping PEM blocks of the following '
-        f"types: [{' '.join(skipped)}]"
-    )
-
-
-def _find_key(blocks: list[tuple[str, bytes]]) -> bytes:
-    for kind, der in blocks:
-        if kind == "PRIVATE KEY" or kind.endswith(" PRIVATE KEY"):
-            return der
-    skipped = [kind for kind, _ in blocks]
-    if not skipped:
-        raise KeyPairError("tls: failed to find any PEM data in key input")
-    if skipped == ["CERTIFICATE"]:
-        raise KeyPairError("tls: found a certificate rather than a key in the PEM for the private key")
-    raise KeyPairError(
-        'tls: failed to find PEM block with type ending in "PRIVATE KEY" in key input after skipping PEM blocks of the '
-        f"following types: [{' '.join(skipped)}]"
-    )
-
-
-def _parse_pem(pem: bytes) -> list[tuple[str, bytes]]:
-    """Return the PEM blocks. Like Go, skip blocks with invalid base64."""
-    from binascii import Error, a2b_base64
-
-    blocks: list[tuple[str, bytes]] = []
-    text = pem.decode("latin-1")
-    offset = 0
-    while (match := _PEM_BEGIN.search(text, offset)) is not None:
-        end = text.find(f"-----END {match[1]}-----", match.end())
-        if end < 0:
-            break
-        body, offset = text[match.end() : end], end
-        while (header := _PEM_HEADER.match(body)) is not None:
-            body = body[header.end() :]
+    """Return whether the PEM bundle contains a well-formed certificate. Raise PemError if it is not text."""
+    for der in parse_certificates(pem):
         try:
-            blocks.append((match[1], a2b_base64("".join(body.split()), strict_mode=True)))
-        except Error:
+            _certificate_public_key(der)
+        except KeyPairError:
             continue
-    return blocks
+        return True
+    return False
 
 
 # Minimal DER parsing.
@@ -214,7 +160,8 @@ def _from_sec1(der: bytes) -> _PublicKey:
         tag, content, offset = _read(body, offset)
         if tag == _CONTEXT_1:
             bits, _ = _expect(content, 0, _BIT_STRING)
-            return _PublicKey("EC", bits[1:])
+            is_uncompressed = bits[1:2] == b"\x04"
+            return _PublicKey("EC", bits[1:] if is_uncompressed else None)
     return _PublicKey("EC", None)
 
 

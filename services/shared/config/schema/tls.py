@@ -14,7 +14,9 @@ from msgspec.structs import replace
 from services.shared.config.errors import OptionError, describe_os_error
 from services.shared.config.nested_fields import Fields, apply_fields
 from services.shared.config.options.tls import TlsCertificate, TlsOptions
+from services.shared.config.pem import PemError
 from services.shared.config.schema.key_pairs import KeyPairError, check_key_pair, contains_certificate
+from services.shared.config.schema.ocsp import parse_ocsp_peer
 from services.shared.config.schema.rules import (
     Entry,
     as_list,
@@ -27,7 +29,7 @@ from services.shared.config.schema.rules import (
     seconds_or_duration,
     table,
 )
-from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+from services.shared.config.schema.unsupported import reject_unsupported
 from services.shared.config.syntax.includes import ReadFile
 from services.shared.config.units import MILLISECOND, DurationError, parse_duration_ns
 from services.shared.wire.quote import quote
@@ -132,8 +134,11 @@ def check_tls_files(options: TlsOptions, *, read_file: ReadFile) -> TlsOptions:
         contents += (certificate, key)
     if options.ca_file:
         bundle = _read(options.ca_file, read_file)
-        if not contains_certificate(bundle):
-            raise TlsFileError("failed to parse root ca certificate")
+        try:
+            if not contains_certificate(bundle):
+                raise TlsFileError("failed to parse root ca certificate")
+        except PemError as error:
+            raise TlsFileError(f"failed to parse root ca certificate: {error}") from None
         contents.append(bundle)
     return replace(options, files_digest=_digest(contents))
 
@@ -156,7 +161,7 @@ def _digest(contents: list[bytes]) -> str:
 
 def _unknown(entry: Entry) -> None:
     reject_unsupported("tls", entry)
-    if not is_disabled("tls", entry) and not entry.value.referenced:
+    if not entry.value.referenced:
         raise entry.error(f"error parsing tls config, unknown field {quote(entry.key)}")
 
 
@@ -299,6 +304,7 @@ _RULES: Final = table(
     ("curve_preferences", "curve_preferences", _curves),
     ("min_version", "min_version", _min_version),
     ("connection_rate_limit", "connection_rate_limit", _rate_limit),
+    ("ocsp_peer", "ocsp_peer", parse_ocsp_peer),
     ("pinned_certs", "pinned_certs", _pinned_certs),
     ("handshake_first first immediate", "handshake_first_delay_ns", _handshake_first),
 )

@@ -15,7 +15,6 @@ from services.shared.config.options.tls import TlsCertificate, TlsOptions
 from services.shared.engine import _native
 from services.shared.net.tls import (
     SecureStream,
-    TlsConfigError,
     TlsHandshakeError,
     TlsSession,
     build_tls_server,
@@ -243,5 +242,5 @@ def test_session_is_unusable_after_failure(options: TlsOptions) -> None:
     ],
 )
 def test_invalid_config_errors(options: TlsOptions, change: dict[str, object], text: str) -> None:
-    with pytest.raises(TlsConfigError, match=f"^{text}$"):
+    with pytest.raises(ValueError, match=f"^{text}$"):
         build_tls_server(replace(options, **change))  # type: ignore[arg-type]

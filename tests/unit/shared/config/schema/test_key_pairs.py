@@ -39,12 +39,11 @@ def test_text_around_pem_blocks_is_ignored() -> None:
     check_key_pair(certificate_pem=certificate, key_pem=parameters + FILES["ec.key"])
 
 
-def test_encrypted_key_is_rejected() -> None:
+@pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL], ids=["pkcs8", "traditional"])
+def test_encrypted_key_is_named_as_the_cause(form: PrivateFormat) -> None:
     key = serialization.load_pem_private_key(FILES["ec.key"], None)
-    encrypted = key.private_bytes(
-        serialization.Encoding.PEM, PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"x")
-    )
-    with pytest.raises(KeyPairError, match="tls: failed to parse private key"):
+    encrypted = key.private_bytes(serialization.Encoding.PEM, form, serialization.BestAvailableEncryption(b"x"))
+    with pytest.raises(KeyPairError, match="tls: the private key is encrypted"):
         check_key_pair(certificate_pem=FILES["ec.crt"], key_pem=encrypted)
 
 

@@ -1,0 +1,74 @@
+"""Reads the certificates, keys and roots of a `tls` block. Every TLS library gets them from here."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from msgspec import Struct
+
+from services.shared.config.errors import describe_os_error
+from services.shared.config.options.tls import TlsOptions
+from services.shared.config.pem import PemBlock, PemError, parse_certificates, parse_chain, parse_key
+
+_Parsed = TypeVar("_Parsed")
+
+_SYSTEM_BUNDLES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/pki/tls/cacert.pem",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+)
+"""CA bundle paths on Linux and BSD, most common first."""
+
+
+class CertificatePair(Struct, frozen=True, kw_only=True):
+    """A DER certificate chain, leaf first, and its private key."""
+
+    chain: list[bytes]
+    key_block: PemBlock
+
+    @property
+    def key(self) -> bytes:
+        """The key in DER."""
+        return self.key_block.der
+
+
+def load_pairs(options: TlsOptions) -> list[CertificatePair]:
+    """Read the certificates and keys. Raise PemError (a ValueError) if a file is unreadable or invalid."""
+    pairs: list[CertificatePair] = []
+    for number, files in enumerate(options.certificates, start=1):
+        try:
+            pairs.append(CertificatePair(chain=load_chain(files.cert_file), key_block=_load(files.key_file, parse_key)))
+        except PemError as error:
+            which = f" {number}/{len(options.certificates)}" if options.certificates_listed else ""
+            raise PemError(f"error parsing X509 certificate/key pair{which}: {error}") from None
+    return pairs
+
+
+def load_chain(cert_file: str) -> list[bytes]:
+    """Return the DER certificates of a file, leaf first. Raise PemError if it is unreadable or has none."""
+    return _load(cert_file, parse_chain)
+
+
+def load_roots(options: TlsOptions) -> list[bytes]:
+    """Return the DER certificates of `ca_file`, or else the system's, which may be none. May raise PemError."""
+    if path := options.ca_file or os.environ.get("SSL_CERT_FILE"):
+        return _load(path, parse_certificates)
+    for path in _SYSTEM_BUNDLES:
+        with suppress(PemError):
+            if roots := _load(path, parse_certificates):
+                return roots
+    return []
+
+
+def _load(path: str, parse: Callable[[bytes], _Parsed]) -> _Parsed:
+    try:
+        with open(path, "rb") as file:
+            return parse(file.read())
+    except OSError as error:
+        raise PemError(describe_os_error(error, path)) from None
