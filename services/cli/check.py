@@ -27,6 +27,20 @@ def check_startup(options: Options, *, roles: tuple[RoleSpec, ...]) -> None:
     _check_distinct_addresses(plan)
     if any(role.name == ROUTER_ROLE for role in plan.roles):
         _check_router(options, plan)
+    _check_http_tls(options)
+
+
+def _check_http_tls(options: Options) -> None:
+    """Load the blocks that `ssl` uses instead of the engine."""
+    from services.shared.net.https import build_client_context, build_tls_context
+
+    try:
+        if options.https_port and options.tls is not None:
+            build_tls_context(options.tls)
+        if options.operators.url and options.operators.url_tls is not None:
+            build_client_context(options.operators.url_tls)
+    except (OSError, ValueError) as error:
+        raise ValidationError(str(error)) from None
 
 
 def _check_distinct_addresses(plan: NodePlan) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from contextlib import aclosing
 from typing import Final
 
@@ -12,6 +11,7 @@ import trio
 from services.resolver.lookups import FetchError
 from services.shared.config.options.tls import TlsOptions
 from services.shared.files.jwt_store import decode_jwt
+from services.shared.net.https import build_client_context, describe_http_error
 from services.shared.wire.quote import quote
 
 CONNECTIONS_MAX: Final = 100
@@ -31,7 +31,7 @@ class UrlLookups:
         limits = httpx.Limits(
             max_connections=CONNECTIONS_MAX, max_keepalive_connections=IDLE_CONNECTIONS, keepalive_expiry=IDLE_S
         )
-        verify = True if tls is None else _context(tls)
+        verify = True if tls is None else build_client_context(tls)
         self._auth = httpx.BasicAuth(address.username, address.password) if address.userinfo else None
         self._client = httpx.AsyncClient(limits=limits, timeout=None, verify=verify, trust_env=False)
 
@@ -51,7 +51,7 @@ class UrlLookups:
                 return decode_jwt(await self._get(address))
             reason = f"no response within {timeout_s:g}s"
         except (FetchError, httpx.HTTPError, httpx.InvalidURL, OSError, OverflowError, ValueError) as error:
-            reason = str(error) or type(error).__name__
+            reason = describe_http_error(error)
         raise FetchError(f"could not fetch <{quote(address)}>: {reason}")
 
     async def _get(self, address: str) -> bytes:
@@ -75,12 +75,3 @@ async def _read_body(response: httpx.Response) -> bytes:
         if len(body) > BODY_BYTES_MAX:
             raise FetchError(f"more than {BODY_BYTES_MAX} bytes")
     return body
-
-
-def _context(tls: TlsOptions) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=tls.ca_file or None)
-    if tls.insecure:
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    for certificate in tls.certificates:
-        context.load_cert_chain(certificate.cert_file, certificate.key_file)
-    return context

@@ -30,6 +30,7 @@ from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.urls.leafnodes import LeafUrl, parse_leaf_url
 from services.shared.net.layered_stream import LayeredStream
+from services.shared.net.tls_checks import ChecksFor
 from services.shared.telemetry.log import Logger
 
 SECOND_INFO_TIMEOUT_S: Final = 2.0
@@ -97,9 +98,11 @@ class RemoteConnector:
         host: ConnectorHost,
         reconnect_s: float,
         should_report: Callable[[int, bool], bool],
+        checks: ChecksFor,
         log: Logger,
     ) -> None:
         self.remote = remote
+        self._checks = checks
         self._host = host
         self._reconnect_s = reconnect_s
         self._should_report = should_report
@@ -109,7 +112,7 @@ class RemoteConnector:
         if not remote.no_randomize:
             random.shuffle(self._configured)
         self._discovered: list[LeafUrl] = []
-        self._tls = HubTls(remote)
+        self._tls = HubTls(remote, self._checks)
 
     async def run(self) -> None:
         """Connect and reconnect until `stop` is called."""
@@ -156,7 +159,7 @@ class RemoteConnector:
         """Use new options for the next connection attempt."""
         self.remote = remote
         self._reconnect_s = reconnect_s
-        self._tls = HubTls(remote)
+        self._tls = HubTls(remote, self._checks)
 
     def update_urls(self, info: HubInfo) -> None:
         """Update the discovered URLs from the hub's INFO."""

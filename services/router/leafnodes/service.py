@@ -32,6 +32,7 @@ from services.shared.config.options.leafnodes import RemoteOptions
 from services.shared.config.urls.leafnodes import LeafUrl
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.net.layered_stream import LayeredStream
+from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.system.events import EventClient
 from services.shared.telemetry.log import Logger
 from services.shared.wire.close_reasons import CloseReason
@@ -43,6 +44,7 @@ class RemotesConfig(Struct, frozen=True, kw_only=True):
     reconnect_ns: int
     reporting: ErrorReporting
     remotes: tuple[RemoteOptions, ...]
+    checks: ChecksFor = no_checks
 
 
 class LeafnodeConfig(Struct, frozen=True, kw_only=True):
@@ -120,7 +122,12 @@ class LeafnodeService:
         for identity, remote in desired.items():
             if identity not in self._connectors and self._nursery is not None:
                 connector = RemoteConnector(
-                    remote, host=self, reconnect_s=reconnect_s, should_report=self._should_report, log=self._log
+                    remote,
+                    host=self,
+                    reconnect_s=reconnect_s,
+                    should_report=self._should_report,
+                    checks=self._remotes.checks,
+                    log=self._log,
                 )
                 self._connectors[identity] = connector
                 self._nursery.start_soon(self._run_connector, connector, tuple(closing))

@@ -53,6 +53,7 @@ class MonitoringSources(Struct, frozen=True, kw_only=True):
     jetstream_stats: Callable[[], dict[str, Any]] = dict
     cluster_of: Callable[[str], str] = lambda server_id: ""
     unreachable_routes: Callable[[], list[str]] = list
+    ocsp_cache: Callable[[], Mapping[str, object]] = dict
     siblings: Callable[[], Sequence[Counters]] = tuple
     """The counters of the node's other routers."""
 

@@ -7,7 +7,7 @@ periodic events.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
@@ -30,6 +30,7 @@ from services.shared.system.events import (
     account_subjects,
     connect_event,
     disconnect_event,
+    event_header,
     server_subjects,
 )
 from services.shared.system.heartbeat import AccountHeartbeats, Heartbeat
@@ -211,6 +212,14 @@ class SystemEvents:
             self._system_client.publish(
                 account=self._account, subject=self._server_subjects.statsz, body=self._source.statistics()
             )
+
+    def publish_advisory(self, suffix: str, *, kind: str, fields: Mapping[str, object], wall_ns: int) -> None:
+        """Publish an event of type `kind` on `$SYS.SERVER.<ID>.<suffix>` at once."""
+        if self._account is not None:
+            source = self._source
+            header = event_header(kind, event_id=source.new_id(), now_ns=wall_ns)
+            body = encode_json({**header, **fields, "server": source.server_block()})
+            self._publish(f"$SYS.SERVER.{source.server_id}.{suffix}".encode(), body)
 
     def lame_duck(self) -> None:
         """Publish LAMEDUCK and suppress the later SHUTDOWN event."""

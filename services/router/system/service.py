@@ -60,6 +60,7 @@ class Topology(Struct, frozen=True, kw_only=True):
     leafnodes: Callable[[], Sequence[LeafPeer]]
     clusters: Callable[[], RemoteClusters | None]
     unreachable_routes: Callable[[], list[str]]
+    ocsp_cache: Callable[[], Mapping[str, object]] = dict
 
 
 class SystemService:
@@ -348,6 +349,7 @@ class SystemService:
             profile=self._start_profile,
             cluster_of=self.events.known.cluster_of,
             unreachable_routes=self._topology.unreachable_routes,
+            ocsp_cache=self._topology.ocsp_cache,
             is_lame_duck=lambda: self.events.is_lame_duck,
             jetstream_stats=lambda: json.loads(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.mappings import SubjectMapping
-    from services.shared.config.options.tls import TlsOptions
+    from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
     from services.shared.config.options.websocket import WebsocketOptions
 
 
@@ -155,6 +155,8 @@ class Options(Struct, frozen=True, kw_only=True):
     tls_from_flags: bool = False
     """TLS was enabled by flags. They do not survive a reload, so the node rejects reloads."""
     allow_non_tls: bool = False
+    ocsp: OcspOptions | None = None
+    ocsp_cache: OcspCacheOptions | None = None
     websocket: WebsocketOptions | None = None
     cluster: ClusterOptions | None = None
     proxies: ProxiesOptions | None = None

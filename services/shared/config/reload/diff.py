@@ -340,6 +340,10 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         yield "Reloaded: cluster routes"
     yield from _tls_lines(old.tls, new.tls)
     yield from _changed(old, new, _LATE_LINES)
+    if old.ocsp != new.ocsp:
+        yield "Reloaded: OCSP"
+    if old.ocsp_cache != new.ocsp_cache:
+        yield "Reloaded OCSP peer cache"
     if old.default_sentinel != new.default_sentinel:
         yield f"Reloaded: default_sentinel = {_REDACTED if new.default_sentinel else ''}"
     if old.server_tags != new.server_tags:

@@ -24,7 +24,7 @@ from services.shared.config.schema.rules import (
     unknown_field,
 )
 from services.shared.config.schema.tuning import ignored
-from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+from services.shared.config.schema.unsupported import reject_unsupported
 from services.shared.wire.quote import quote
 
 _SWITCHES: Final = {"enabled": True, "enable": True, "disabled": False, "disable": False}
@@ -92,8 +92,7 @@ def _switch(entry: Entry, *, name: str) -> bool | None:
 
 def _unknown(entry: Entry) -> None:
     reject_unsupported("jetstream", entry)
-    if not is_disabled("jetstream", entry):
-        unknown_field(entry)
+    unknown_field(entry)
 
 
 def _store_dir(entry: Entry) -> str:

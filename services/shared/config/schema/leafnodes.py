@@ -38,7 +38,7 @@ from services.shared.config.schema.rules import (
     warn_high_timeout,
     write_timeout,
 )
-from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+from services.shared.config.schema.unsupported import reject_unsupported
 from services.shared.config.syntax.parser import Value
 from services.shared.config.units import SECOND
 from services.shared.config.urls.leafnodes import parse_leaf_url, redact_leaf_url
@@ -68,8 +68,7 @@ def _unknown_in_proxy(entry: Entry) -> None:
 
 def _reject_unknown(block: str, entry: Entry) -> None:
     reject_unsupported(block, entry)
-    if not is_disabled(block, entry):
-        unknown_field(entry)
+    unknown_field(entry)
 
 
 def _listen(entry: Entry) -> Fields:

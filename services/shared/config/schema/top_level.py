@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.mappings import SubjectMapping
-    from services.shared.config.options.tls import TlsOptions
+    from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
     from services.shared.config.options.websocket import WebsocketOptions
 
 _LAME_DUCK_MIN_NS: Final = 30 * SECOND
@@ -70,11 +70,10 @@ def build_options(
 
 
 def _unknown(entry: Entry) -> None:
-    from services.shared.config.schema.unsupported import is_disabled, reject_unsupported
+    from services.shared.config.schema.unsupported import reject_unsupported
 
     reject_unsupported("top level", entry)
-    if not is_disabled("top level", entry):
-        unknown_field(entry)
+    unknown_field(entry)
 
 
 # Block schemas are imported lazily to keep startup fast.
@@ -174,6 +173,18 @@ def _tls(entry: Entry) -> TlsOptions:
     from services.shared.config.schema.tls import parse_tls
 
     return parse_tls(entry)
+
+
+def _ocsp(entry: Entry) -> OcspOptions:
+    from services.shared.config.schema.ocsp import parse_ocsp
+
+    return parse_ocsp(entry)
+
+
+def _ocsp_cache(entry: Entry) -> OcspCacheOptions:
+    from services.shared.config.schema.ocsp import parse_ocsp_cache
+
+    return parse_ocsp_cache(entry)
 
 
 def _websocket(entry: Entry) -> WebsocketOptions:
@@ -326,6 +337,8 @@ _RULES: Final = {
         ("resolver_pinned_accounts", "operators.pinned", _pinned),
         ("mappings maps", "mappings", _mappings),
         ("tls", "tls", _tls),
+        ("ocsp", "ocsp", _ocsp),
+        ("ocsp_cache", "ocsp_cache", _ocsp_cache),
         ("allow_non_tls", "allow_non_tls", boolean),
         ("websocket ws", "websocket", _websocket),
         ("cluster", "cluster", _cluster),

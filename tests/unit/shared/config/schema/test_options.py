@@ -65,7 +65,7 @@ def _with_tls(block: str) -> Options:
             "no_auth_user: a, allow_non_tls: true, storedir: d",
             {"no_auth_user": "a", "allow_non_tls": True, "store_dir": "d"},
         ),
-        ("jetstream: disabled, ocsp: false, prof_block_rate: 0", {"jetstream_disabled": True}),
+        ("jetstream: disabled, prof_block_rate: 0", {"jetstream_disabled": True}),
         (
             "fleet {pending_bytes_max: 1KB, engine_threads: 3, data_dir: d}",
             {"fleet": FleetOptions(pending_bytes_max=1024, engine_threads=3, data_dir="d")},
