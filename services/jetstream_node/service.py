@@ -22,6 +22,7 @@ from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import system_account
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
+from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.events import (
     ConnectionClosed,
     Delivery,
@@ -77,7 +78,7 @@ class JetStreamService:
         self._subscriptions = ApiSubscriptions(listen, accounts, core.meta.machine, router, options, log)
         self._resolver: AccountRelay | None = None
         system = system_account(options)
-        if plan.is_separate and options.operators.has_dynamic_resolver and channel is not None and system is not None:
+        if plan.is_separate and needs_resolver_role(options) and channel is not None and system is not None:
             self._resolver = AccountRelay(plan, channel, resources.engine, account=resources.numbers.number(system))
 
     async def serve(self) -> int:

@@ -11,6 +11,7 @@ from services.router.role_links.links import RoleLinks
 from services.router.system.service import SystemService
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
+from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.process.control import ControlChannel
 from services.shared.process.role_plan import RolePlan
@@ -52,7 +53,7 @@ class NodeRoles:
 
             self._jetstream = JetStreamLink(engine, routes=self._routes, on_deferral=self._defer)
             self.links.handlers["jetstream"] = self._jetstream
-        if plan.is_separate and plan.options.operators.has_dynamic_resolver and channel is not None:
+        if plan.is_separate and needs_resolver_role(plan.options) and channel is not None:
             from services.shared.accounts.jwt_relay import AccountRelay
 
             self.resolver = AccountRelay(plan, channel, engine, account=account)

@@ -11,6 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.shared.config.options.node import Options
+from services.shared.config.options.operators import needs_resolver_role
 from services.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
@@ -77,7 +78,7 @@ def plan_node(options: Options, *, roles: tuple[RoleSpec, ...] = ROLES) -> NodeP
     listeners = _plan_listeners(options)
     names = {listener.name for listener in listeners}
     names |= {JETSTREAM} if options.jetstream is not None else set()
-    names |= {RESOLVER} if options.operators.has_dynamic_resolver else set()
+    names |= {RESOLVER} if needs_resolver_role(options) else set()
     started = tuple(
         instance
         for role in roles
@@ -92,7 +93,7 @@ def plan_node(options: Options, *, roles: tuple[RoleSpec, ...] = ROLES) -> NodeP
 
 
 def _describe_requirement(role: RoleSpec) -> str:
-    return {JETSTREAM: "JetStream", RESOLVER: "a directory or URL resolver"}.get(
+    return {JETSTREAM: "JetStream", RESOLVER: "operator mode with a system account"}.get(
         role.needs[0], f"a {role.needs[0]} port"
     )
 

@@ -5,14 +5,16 @@ from __future__ import annotations
 import hashlib
 import json
 import time
+from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from tests.conftest import Dial, StartServer
 from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient, header_block
-from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, user_jwt
+from tests.kit.jwts import Issuer, account_jwt, full_resolver_config, resolver_preload_config, user_jwt
 from tests.kit.raw_client import RawClient
 from tests.kit.servers import Server, ServerKind, running_server
 
@@ -153,7 +155,7 @@ async def test_only_operator_can_delete_accounts(
 
     deleted = {"data": {"code": 200, "message": "deleted 1 accounts"}}
     assert await send_request(system, DELETE, build_delete_request(OPERATOR, account)) == deleted
-    assert b"-ERR" in await client.next_item()
+    await client.expect_err_and_close("Account Authentication Expired")
     await expect_rejected(server, dial, account)
     assert (server.folder / "jwt" / f"{account.public}.jwt.deleted").exists()
 
@@ -166,6 +168,7 @@ async def test_allow_delete_and_hard_delete(server_kind: ServerKind, dial: Dial,
         await send_request(system, UPDATE, account_jwt(account, OPERATOR))
         response = await send_request(system, DELETE, build_delete_request(OPERATOR, account))
         assert ("data" in response) == allowed
+        assert allowed or response["error"]["description"].endswith("delete must be enabled in server config")
         remaining = [path.name for path in (server.folder / "jwt").iterdir() if account.public in path.name]
         assert remaining == ([] if allowed else [f"{account.public}.jwt"])
 
@@ -209,3 +212,73 @@ async def test_system_account_jwt_can_be_pushed_later(server_kind: ServerKind, d
             return True
 
         await eventually(can_connect, what="a user of the signing key")
+
+
+async def test_signing_key_deletes_a_preloaded_account(server_kind: ServerKind, dial: Dial) -> None:
+    signer, account = Issuer("operator"), Issuer("account")
+    config = full_resolver_config(OPERATOR, SYSTEM, more="allow_delete: true", signing_keys=[signer.public])
+    config = config[: config.index("resolver_preload")] + resolver_preload_config(
+        {key: account_jwt(key, signer) for key in (SYSTEM, account)}
+    )
+    async with running_server(server_kind, config=config) as server:
+        system, client = await connect_system(server, dial), await connect_as(server, dial, account)
+        response = await send_request(system, DELETE, build_delete_request(signer, account))
+        assert response == {"data": {"code": 200, "message": "deleted 1 accounts"}}
+        await client.expect_err_and_close("Account Authentication Expired")
+        await expect_rejected(server, dial, account)
+        assert await send_request(system, LIST, "") == {"data": [SYSTEM.public]}
+
+        await send_request(system, UPDATE, account_jwt(account, signer, name="restored"))
+        await connect_as(server, dial, account)
+
+
+async def test_unanswered_lookup_ends_after_the_timeout(server_kind: ServerKind, dial: Dial) -> None:
+    async with running_server(
+        server_kind, config=full_resolver_config(OPERATOR, SYSTEM, more='timeout: "1s"')
+    ) as server:
+        silent = await connect_as(server, dial, SYSTEM)
+        await silent.subscribe("$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP")
+        await silent.ping_pong()
+        started = trio.current_time()
+        await expect_rejected(server, dial, Issuer("account"))
+        assert trio.current_time() - started >= 1
+        message = "Account fetch failed: fetching jwt timed out"
+        await eventually(lambda: message in server.log_text(), what="the reason in the log")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+async def test_jwts_as_editors_save_them(dial: Dial, tmp_path: Path, encoding: str) -> None:
+    stored, decorated, pushed = (Issuer("account") for _ in range(3))
+    jwts = {account: account_jwt(account, OPERATOR) for account in (stored, decorated, pushed)}
+    (tmp_path / "jwt").mkdir()
+    for account, text in (
+        (stored, f"{jwts[stored]}  \r\n"),
+        (decorated, f"-----BEGIN NATS ACCOUNT JWT----- \r\n{jwts[decorated]} \r\n------END NATS ACCOUNT JWT------\r\n"),
+    ):
+        (tmp_path / "jwt" / f"{account.public}.jwt").write_bytes(text.encode(encoding))
+    async with running_server(ServerKind.NATSFLEET, config=CONFIG.replace("$FOLDER", str(tmp_path))) as server:
+        system = await connect_system(server, dial)
+        assert "data" in (await system.request(UPDATE, f"{jwts[pushed]} \r\n".encode(encoding))).json()
+        for account, jwt in jwts.items():
+            await connect_as(server, dial, account)
+            assert (await system.request(f"$SYS.REQ.ACCOUNT.{account.public}.CLAIMS.LOOKUP")).payload == jwt.encode()
+
+
+async def test_update_during_a_lookup_is_not_lost(dial: Dial) -> None:
+    """The account is locked out while the resolver waits for the JWT of an account that it imports from."""
+    account, exporter = Issuer("account"), Issuer("account")
+    imports = [{"name": "x", "subject": "x", "account": exporter.public, "type": "stream"}]
+    config = full_resolver_config(OPERATOR, SYSTEM, more='timeout: "9s"')
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        system, peer = await connect_system(server, dial), await connect_as(server, dial, SYSTEM)
+        await peer.subscribe("$SYS.REQ.ACCOUNT.*.CLAIMS.LOOKUP")
+        await peer.ping_pong()
+        await send_request(system, UPDATE, account_jwt(account, OPERATOR, imports=imports))
+        client: RawClient = await dial(server)
+        await client.send_connect(jwt=user_jwt(USER, account), sig=USER.sign(client.info["nonce"]))
+        lookup = await peer.expect_message()
+
+        await send_request(system, UPDATE, account_jwt(account, OPERATOR, imports=imports, limits={"conn": 0}))
+        jwt = account_jwt(exporter, OPERATOR)
+        await peer.send(f"PUB {lookup.reply} {len(jwt)}\r\n{jwt}\r\n".encode())
+        await client.expect_err_and_close("maximum account active connections exceeded")
