@@ -10,7 +10,6 @@ from ssl import SSLContext
 from typing import Final
 
 import uvicorn
-from starlette.applications import Starlette
 
 from services.monitor.cluster.endpoints import ClusterEndpoints
 from services.monitor.control import serve_control
@@ -19,11 +18,10 @@ from services.monitor.explain import ExplainEndpoints
 from services.monitor.metrics.endpoint import MetricsEndpoint
 from services.monitor.system.client import ServerQueryClient
 from services.monitor.system.router_connection import RouterConnection
-from services.monitor.web.connection import HttpConnection
-from services.monitor.web.server import WebServer
 from services.monitor.web.site import Site
 from services.shared.config.options.node import Options
 from services.shared.net.https import build_tls_context
+from services.shared.net.web_server import WebServer, build_uvicorn_config
 from services.shared.process.control import ControlChannel, Failed, Ready
 from services.shared.process.node_usage import node_usage
 from services.shared.process.role_plan import MONITORING_LISTENER, PROFILE_LISTENER, RolePlan
@@ -31,11 +29,6 @@ from services.shared.process.scheduling import schedule_batch
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.telemetry.log import Level, Logger
 
-LISTEN_BACKLOG: Final = 4096
-CONCURRENCY_MAX: Final = 1024
-"""Limit on concurrent connections; requests beyond it get a 503."""
-KEEP_ALIVE_TIMEOUT_S: Final = 75
-SHUTDOWN_TIMEOUT_S: Final = 1
 NICENESS: Final = 5
 """Monitoring runs at a lower CPU priority than client traffic."""
 
@@ -73,12 +66,12 @@ def _build_apps(plan: RolePlan, router: RouterConnection) -> dict[str, uvicorn.C
     """Return the web applications, keyed by listener name."""
     apps = {}
     if MONITORING_LISTENER in plan.sockets:
-        apps[MONITORING_LISTENER] = _build_uvicorn_config(_build_site(plan, router.servers).build_app())
+        apps[MONITORING_LISTENER] = build_uvicorn_config(_build_site(plan, router.servers).build_app())
     if PROFILE_LISTENER in plan.sockets:
         # Imported lazily: only needed with a profiling port.
         from services.monitor.web.pprof import PprofSite
 
-        apps[PROFILE_LISTENER] = _build_uvicorn_config(
+        apps[PROFILE_LISTENER] = build_uvicorn_config(
             PprofSite(router.link, server_id=lambda: router.servers.local.id).build_app()
         )
     return apps
@@ -98,26 +91,6 @@ def _build_site(plan: RolePlan, servers: ServerQueryClient) -> Site:
     site.add_route("/why/quorum", cluster.why_quorum)
     site.add_route("/why/stall", cluster.why_stall)
     return site
-
-
-def _build_uvicorn_config(app: Starlette) -> uvicorn.Config:
-    config = uvicorn.Config(
-        app,
-        http=HttpConnection,
-        ws="none",
-        loop="asyncio",
-        lifespan="off",
-        log_config=None,
-        access_log=False,
-        server_header=False,
-        proxy_headers=False,
-        backlog=LISTEN_BACKLOG,
-        limit_concurrency=CONCURRENCY_MAX,
-        timeout_keep_alive=KEEP_ALIVE_TIMEOUT_S,
-        timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_S,
-    )
-    config.load()
-    return config
 
 
 async def _serve(

@@ -47,8 +47,7 @@ def run(plan: RolePlan) -> int:
     except (OSError, ValueError) as error:
         channel.send(Failed(text=f"Can't start the resolver: resolver_tls can't be used: {error}"))
         return 1
-    trio.run(resolver.serve)
-    return 0
+    return trio.run(resolver.serve)
 
 
 def open_store(options: Options, *, holder: str) -> ClaimsStore:

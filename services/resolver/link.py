@@ -33,6 +33,7 @@ class RouterLink:
         self._has_more = trio.Event()
         self.is_up = trio.Event()
         """Set once the router has processed the subscriptions."""
+        self.is_connected = False
 
     def publish(self, subject: str, body: bytes, *, reply: str = "") -> None:
         """Publish a message, buffering it while disconnected."""
@@ -43,6 +44,7 @@ class RouterLink:
         """Pass batches of received messages to `on_messages` until cancelled."""
         while True:
             stream = trio.SocketStream(trio.socket.from_stdlib_socket(await dial_router(self._dialer)))
+            self.is_connected = True
             self._on_connect()
             async with stream:
                 try:
@@ -53,6 +55,7 @@ class RouterLink:
                         nursery.cancel_scope.cancel()
                 except* trio.BrokenResourceError:
                     pass  # the router disconnected
+            self.is_connected = False
             await trio.sleep(RECONNECT_DELAY_S)
 
     async def _read(

@@ -41,10 +41,10 @@ class AccountLoader:
         """Return whether an account is active or being loaded, so that updates must be applied to it."""
         return account in self._activator.accounts or account in self._loading
 
-    async def load(self, accounts: Iterable[str], *, is_retry: bool = False) -> None:
+    async def load(self, accounts: Iterable[str], *, is_quiet: bool = False) -> None:
         """Activate accounts and those they import from, fetching missing or expired JWTs.
 
-        With `is_retry`, failures are logged at debug level only.
+        With `is_quiet`, failures are logged at debug level only.
         """
         seen: set[str] = set()
         jwts: dict[str, str] = {}
@@ -61,10 +61,10 @@ class AccountLoader:
                 if account in self._activator.accounts and not is_expired:
                     continue
                 if token and (error := self._handler().validate(token, expected_account=account).error):
-                    self._warn(f"The stored JWT of account {account} can't be used: {error}", is_retry=is_retry)
+                    self._warn(f"The stored JWT of account {account} can't be used: {error}", is_quiet=is_quiet)
                     token = ""
                 if not token or is_expired:
-                    token = await self.fetch(account, is_retry=is_retry)
+                    token = await self.fetch(account, is_quiet=is_quiet)
                 if token:
                     jwts[account] = token
                     pending += summarize_account(token).imports_from
@@ -75,18 +75,18 @@ class AccountLoader:
         finally:
             self._release(seen)
 
-    async def fetch(self, account: str, *, is_retry: bool = False) -> str:
+    async def fetch(self, account: str, *, is_quiet: bool = False) -> str:
         """Fetch, validate and store an account's JWT. Return an empty string if that fails."""
         before = self._store.tokens.get(account)
         try:
             token = await self._find(account)
         except FetchError as failure:
-            self._warn(f"Account fetch failed: {failure}", is_retry=is_retry)
+            self._warn(f"Account fetch failed: {failure}", is_quiet=is_quiet)
             token = ""
         if (pushed := self._store.tokens.get(account)) != before:
             return pushed or ""
         if token and (error := self._handler().store_jwt(token, expected_account=account).error):
-            self._warn(f"Rejected fetched JWT for account {account}: {error}", is_retry=is_retry)
+            self._warn(f"Rejected fetched JWT for account {account}: {error}", is_quiet=is_quiet)
             return ""
         return token
 
@@ -118,8 +118,8 @@ class AccountLoader:
         finally:
             self._release(jwts)
 
-    def _warn(self, text: str, *, is_retry: bool) -> None:
-        (self._log.debug if is_retry else self._log.warn)(text)
+    def _warn(self, text: str, *, is_quiet: bool) -> None:
+        (self._log.debug if is_quiet else self._log.warn)(text)
 
     def _release(self, accounts: Iterable[str]) -> None:
         for account in accounts:

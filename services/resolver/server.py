@@ -37,12 +37,13 @@ from services.shared.process.control import (
     StreamsReady,
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
-from services.shared.process.role_plan import RolePlan
+from services.shared.process.role_plan import ACCOUNT_SERVER_LISTENER, RolePlan
 from services.shared.role_link.dialer import LinkDialer
 from services.shared.system.server_info import server_info
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
+    from services.resolver.account_server.listener import AccountServer
     from services.resolver.relay import Relay
     from services.resolver.url_lookups import UrlLookups
 
@@ -80,6 +81,8 @@ class Resolver:
             self._inbox, lambda subject, reply: self._link.publish(subject, b"", reply=reply)
         )
         self._url_lookups = _create_url_lookups(operators) if operators.url else None
+        self._account_server: AccountServer | None = None
+        self._account_server_fd = plan.sockets.get(ACCOUNT_SERVER_LISTENER)
         self._pack_received = trio.Event()
         self._pack_deadline = 0.0
 
@@ -97,6 +100,19 @@ class Resolver:
         self._activator.relay = relay.push
         return relay
 
+    def _make_account_server(self) -> AccountServer | None:
+        """Return the HTTP listener, if it is configured. Raise OSError or ValueError for invalid certificates."""
+        options = self._options.fleet.account_server
+        if options is None or self._account_server_fd is None:
+            return None
+        # Lazy import of the HTTP server.
+        from services.resolver.account_server.accounts import AccountService
+        from services.resolver.account_server.listener import AccountServer
+
+        accounts = AccountService(self._store, self._loader, self._link, handler=lambda: self._handler)
+        operator_jwt = next(iter(self._options.operators.jwts), "")
+        return AccountServer(accounts, options, fd=self._account_server_fd, operator_jwt=operator_jwt)
+
     def _make_handler(self, options: Options) -> ClaimsHandler:
         directory = options.operators.directory or ResolverDirectory(path="")
         self._interval_s = max(directory.interval_ns / SECOND_NS, INTERVAL_MIN_S)
@@ -113,19 +129,27 @@ class Resolver:
         self._seq += 1
         return self._info.to_json(seq=self._seq, now_ns=time.time_ns())
 
-    async def serve(self) -> None:
-        """Run until the supervisor sends a stop command or exits."""
+    async def serve(self) -> int:
+        """Run until the supervisor sends a stop command or exits. Return the exit code."""
+        try:
+            self._account_server = self._make_account_server()
+        except (OSError, ValueError) as error:
+            self._channel.send(Failed(text=f"Can't start the account server: {error}"))
+            return 1
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._link.run, self._on_messages)
             if self._relay is not None:
                 nursery.start_soon(self._relay.run)
+            if self._account_server is not None:
+                nursery.start_soon(self._account_server.serve)
             directory = self._options.operators.directory
             if directory is not None:
                 nursery.start_soon(self._expire if directory.is_cache else self._sync_with_peers)
             nursery.start_soon(self._report_ready)
             await run_control(self._channel, self._handle_command, options=self._options)
             nursery.cancel_scope.cancel()
+        return 0
 
     async def _report_ready(self) -> None:
         await self._link.is_up.wait()
@@ -157,7 +181,7 @@ class Resolver:
             missing = [
                 name for name in required if name in self._activator.missing and is_public(name, KeyKind.ACCOUNT)
             ]
-            await self._loader.load(missing, is_retry=True)
+            await self._loader.load(missing, is_quiet=True)
             if is_bootstrapping and system in self._activator.accounts:
                 is_bootstrapping = False
                 self._log.info("System account fetched and updated")
@@ -174,6 +198,7 @@ class Resolver:
                 if not command.only_accounts:
                     self._handler = self._make_handler(command.options)
                     self._reload_store(command.options)
+                    self._reload_account_server(command.options)
                     await self._reload_url_client(command.options)
                     if self._relay is not None:
                         self._relay.announce()
@@ -186,6 +211,14 @@ class Resolver:
                 return
             case _:
                 assert_never(command)
+
+    def _reload_account_server(self, options: Options) -> None:
+        if self._account_server is None or options.fleet.account_server is None:
+            return
+        try:
+            self._account_server.reload(options.fleet.account_server)
+        except (OSError, ValueError) as error:
+            self._log.error(f"Failed to reload the account server's TLS settings, keeping the previous ones: {error}")
 
     async def _reload_url_client(self, options: Options) -> None:
         """Recreate the HTTP client to pick up changed certificates."""

@@ -25,6 +25,7 @@ GATEWAY_LISTENER: Final = "gateway"
 LEAF_LISTENER: Final = "leafnodes"
 MONITORING_LISTENER: Final = "monitoring"
 PROFILE_LISTENER: Final = "profile"
+ACCOUNT_SERVER_LISTENER: Final = "account_server"
 
 
 class Identity(Struct, frozen=True, kw_only=True):

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from services.shared.config.callout_validation import callout_errors
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import (
+    ACCOUNT_SERVER_LISTENER,
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,
@@ -96,6 +97,8 @@ def ready_lines(options: Options, plan: NodePlan, *, addresses: Mapping[str, str
             yield "INF", f"Listening for websocket clients on {listener.scheme}://{address}"
             if listener.scheme == "ws":
                 yield "WRN", "Websocket not configured with TLS. DO NOT USE IN PRODUCTION!"
+        elif listener.name == ACCOUNT_SERVER_LISTENER:
+            yield "INF", f"Listening for account JWT requests on {listener.scheme}://{address}/jwt/v1"
         elif listener.name == LEAF_LISTENER:
             yield "INF", f"Listening for leafnode connections on {address}"
         elif listener.name == NATS_LISTENER:

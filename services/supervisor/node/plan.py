@@ -14,6 +14,7 @@ from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
 from services.shared.net.listeners import DEFAULT_LISTEN_OPTIONS, ListenOptions
 from services.shared.process.role_plan import (
+    ACCOUNT_SERVER_LISTENER,
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,
@@ -53,6 +54,8 @@ class ListenerSpec(Struct, frozen=True, kw_only=True):
                 return f"Can't start monitoring: can't listen to the monitor port: {reason}"
             case "profile":
                 return f"error starting profiler: {reason}"
+            case "account_server":
+                return f"Can't start the account server: {reason}"
             case "websocket":
                 return f"Unable to listen for websocket connections: {reason}"
             case "cluster":
@@ -171,6 +174,11 @@ def _plan_listeners(options: Options) -> list[ListenerSpec]:
     if options.profiling_port != 0:
         listeners.append(
             ListenerSpec(name=PROFILE_LISTENER, host=options.host, port=options.profiling_port, scheme="http")
+        )
+    if (accounts := options.fleet.account_server) is not None:
+        scheme = "http" if accounts.tls is None else "https"
+        listeners.append(
+            ListenerSpec(name=ACCOUNT_SERVER_LISTENER, host=accounts.host, port=accounts.port, scheme=scheme)
         )
     listen_options = client_listen_options(options)
     websocket = options.websocket

@@ -61,6 +61,7 @@ ROLES: Final = (
         name="resolver",
         module="services.resolver.app",
         comm="nf-resolver",
+        listeners=("account_server",),
         needs=(RESOLVER,),
         link=OPENS_LINKS,
         essential=True,

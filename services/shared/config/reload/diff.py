@@ -189,6 +189,11 @@ def _resolver(options: Options) -> str:
     return f"{operators.resolver} {location}".strip()
 
 
+def _account_server(options: Options) -> str:
+    server = options.fleet.account_server
+    return "none" if server is None else f"{'http' if server.tls is None else 'https'}://{server.host}:{server.port}"
+
+
 _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("ServerName", lambda options: options.server_name),
     ("Host", lambda options: options.host),
@@ -237,6 +242,7 @@ _NOT_RELOADABLE: Final[tuple[tuple[str, Callable[[Options], str]], ...]] = (
     ("fleet pending_bytes_max", lambda options: str(options.fleet.pending_bytes_max)),
     ("fleet engine_threads", lambda options: str(options.fleet.engine_threads)),
     ("fleet auto_finalize", lambda options: _format_bool(options.fleet.auto_finalize)),
+    ("fleet account_server", _account_server),
     ("fleet data_dir", lambda options: options.fleet.data_dir),
 )
 
@@ -356,6 +362,8 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         yield f"Reloaded: JetStream max_file_store = {_jetstream(new).max_file_bytes}"
     if _jetstream(old).limits != _jetstream(new).limits:
         yield "Reloaded: JetStream limits"
+    if old.fleet.account_server != new.fleet.account_server:
+        yield "Reloaded: fleet account_server"
     yield from _proxy_lines(_trusted_proxies(old), _trusted_proxies(new))
 
 

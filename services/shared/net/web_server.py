@@ -1,4 +1,4 @@
-"""The monitor's web server: uvicorn on a socket inherited from the supervisor, with signal handling disabled.
+"""A role's web server: uvicorn on a socket inherited from the supervisor, with signal handling disabled.
 
 With TLS it runs its own accept loop and peeks at the first bytes, so that a plain HTTP request to the HTTPS port gets
 an error response. The number and duration of handshakes are limited.
@@ -14,7 +14,15 @@ from contextlib import contextmanager
 from typing import Final
 
 import uvicorn
+from starlette.types import ASGIApp
 
+from services.shared.net.http_connection import HttpConnection
+
+LISTEN_BACKLOG: Final = 4096
+CONCURRENCY_MAX: Final = 1024
+"""Limit on concurrent connections; requests beyond it get a 503."""
+KEEP_ALIVE_TIMEOUT_S: Final = 75
+SHUTDOWN_TIMEOUT_S: Final = 1
 HANDSHAKES_MAX: Final = 256
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 REQUEST_HEAD_BYTES: Final = 65_536
@@ -25,6 +33,27 @@ _METHODS: Final = (b"GET /", b"HEAD ", b"POST ", b"PUT /", b"OPTIO")
 _PLAINTEXT_RESPONSE: Final = b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n"
 _TLS_HANDSHAKE_BYTE: Final = b"\x16"
 """The first byte of every TLS connection."""
+
+
+def build_uvicorn_config(app: ASGIApp) -> uvicorn.Config:
+    """Return the settings for serving `app`, with limits on connections and idle time."""
+    config = uvicorn.Config(
+        app,
+        http=HttpConnection,
+        ws="none",
+        loop="asyncio",
+        lifespan="off",
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        proxy_headers=False,
+        backlog=LISTEN_BACKLOG,
+        limit_concurrency=CONCURRENCY_MAX,
+        timeout_keep_alive=KEEP_ALIVE_TIMEOUT_S,
+        timeout_graceful_shutdown=SHUTDOWN_TIMEOUT_S,
+    )
+    config.load()
+    return config
 
 
 class WebServer(uvicorn.Server):

@@ -1,0 +1,54 @@
+"""Runs the account server's web server in a thread, because uvicorn needs asyncio."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+
+import trio
+
+from services.resolver.account_server.accounts import AccountService
+from services.resolver.account_server.site import Site
+from services.resolver.account_server.trio_calls import TrioCalls
+from services.shared.config.options.account_server import AccountServerOptions
+from services.shared.net.https import build_tls_context
+from services.shared.net.web_server import WebServer, build_uvicorn_config
+
+
+class AccountServer:
+    """Serves the listening socket `fd`. Create it in the trio thread.
+
+    The constructor and `reload` raise OSError or ValueError if the TLS files are unusable.
+    """
+
+    def __init__(self, accounts: AccountService, options: AccountServerOptions, *, fd: int, operator_jwt: str) -> None:
+        self._fd = fd
+        self._calls = TrioCalls()
+        self._site = Site(accounts, self._calls, operator_jwt=operator_jwt, read_only=options.read_only)
+        config = build_uvicorn_config(self._site.build_app())
+        self._server = WebServer(config, tls_context=_build_context(options), on_start=lambda: None)
+
+    async def serve(self) -> None:
+        """Serve until cancelled. The thread ends with the process."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._calls.serve)
+            await trio.to_thread.run_sync(self._run_asyncio, thread_name="account-server", abandon_on_cancel=True)
+
+    def reload(self, options: AccountServerOptions) -> None:
+        """Apply `read_only` to all requests, and the TLS settings to new connections."""
+        self._site.read_only = options.read_only
+        self._server.tls_context = _build_context(options)
+
+    def _run_asyncio(self) -> None:
+        asyncio.run(self._server.serve(sockets=[socket.socket(fileno=self._fd)]))
+
+
+def _build_context(options: AccountServerOptions) -> ssl.SSLContext | None:
+    if options.tls is None:
+        return None
+    context = build_tls_context(options.tls)
+    if options.tls.verify:
+        context.verify_mode = ssl.CERT_REQUIRED
+        context.load_verify_locations(cafile=options.tls.ca_file)
+    return context
