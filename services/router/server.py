@@ -25,6 +25,7 @@ from services.router.lifecycle.live_config import LiveConfig
 from services.router.lifecycle.shutdown import close_clients
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
+from services.router.ocsp.service import OcspService
 from services.router.role_links.node_roles import NodeRoles
 from services.router.system.callout_requests import CalloutRequests
 from services.router.system.service import SystemService, Topology
@@ -99,13 +100,27 @@ class Router:
             leafnodes=self._leafnodes.peers,
             clusters=self._cluster.remote_clusters,
             unreachable_routes=lambda: self._roles.unreachable_routes(),
+            ocsp_cache=lambda: self._ocsp.cache_statistics(),
         )
         self._system: SystemService = SystemService(plan, core, topology, request_reload=self._request_reload)
+        self._ocsp: OcspService = OcspService(
+            nursery,
+            is_first_router=plan.router_number == 1,
+            publish=self._system.events.publish_advisory,
+            fail=self._fail,
+            log=log,
+        )
         self._dispatcher = EventDispatcher(core, self._system, on_message=self._on_message)
         self._client_setup = ClientSetup(engine=engine, connect_handler=handler, ring=self._system.ring, log=log)
         sockets = {LISTENERS[name]: fd for name, fd in plan.sockets.items() if name in LISTENERS}
         self._listeners = ClientListeners(
-            sockets, engine=engine, connect_handler=handler, setup=self._client_setup, log=log, nursery=nursery
+            sockets,
+            engine=engine,
+            connect_handler=handler,
+            setup=self._client_setup,
+            log=log,
+            nursery=nursery,
+            checks=self._ocsp.checks_for,
         )
 
         handler.set_defer_auth(deferred_auth.start)
@@ -120,8 +135,12 @@ class Router:
         """Start the components, then handle the supervisor's commands if there is a supervisor."""
         options, nursery = self._config.options, self._nursery
         try:
-            handshakers, layers = self._listeners.prepare(options), self._cluster.prepare(options)
-            leaf_config = self._leafnodes.prepare(options, self._config.directory)
+            handshakers, layers = (
+                self._listeners.prepare(options),
+                self._cluster.prepare(options, self._ocsp.checks_for),
+            )
+            leaf_config = self._leafnodes.prepare(options, self._config.directory, self._ocsp.checks_for)
+            self._ocsp.apply(self._ocsp.prepare(options))
         except ValueError as error:
             self._fail(str(error))
             return
@@ -173,8 +192,13 @@ class Router:
         service.connect_handler.on_connected = self._system.on_leafnode_connected
 
     async def _start_listeners(self, handshakers: Handshakers) -> None:
-        """Start accepting clients once each configured route has been tried and the streams are open."""
+        """Start accepting clients once the staples are here, each configured route was tried and streams are open."""
         plan = self._plan
+        try:
+            await self._ocsp.wait_for_staples()
+        except ValueError as error:
+            self._fail(str(error))
+            return
         await self._cluster.wait_for_routes()
         is_first_start = self._channel is not None and plan.incarnation == 0
         if waits_for_jetstream(plan.options) and is_first_start and not plan.is_separate:
@@ -221,12 +245,17 @@ class Router:
         """Apply new options to every component, or log an error and change nothing if one rejects them."""
         try:
             config = self._config.prepare(options)
-            handshakers, layers = self._listeners.prepare(options), self._cluster.prepare(options)
-            leaf_config = self._leafnodes.prepare(options, config.directory)
+            handshakers, layers = (
+                self._listeners.prepare(options),
+                self._cluster.prepare(options, self._ocsp.checks_for),
+            )
+            leaf_config = self._leafnodes.prepare(options, config.directory, self._ocsp.checks_for)
+            ocsp = self._ocsp.prepare(options)
         except ValueError as error:
             self._core.log.error(f"Failed to apply the new configuration: {error}")
             return
         self._config.apply(options, config)
+        self._ocsp.apply(ocsp)
         self._cluster.reload(layers)
         self._listeners.apply(handshakers)
         self._leafnodes.apply(leaf_config)

@@ -27,6 +27,7 @@ from services.shared.engine.handover import DEFAULT_TIMEOUTS, Handover, RemoteSe
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
 from services.shared.net.listeners import WILDCARDS
+from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.process.role_plan import GATEWAY_LISTENER, Identity
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 from services.shared.wire.close_reasons import CloseReason
@@ -69,21 +70,21 @@ def _meta_scope(options: Options) -> str:
     return hashlib.sha256(f"{options.js_domain.name} {system_account(options)}".encode()).hexdigest()[:12]
 
 
-def gateway_layers(gateway: GatewayOptions) -> GatewayLayers:
+def gateway_layers(gateway: GatewayOptions, checks: ChecksFor = no_checks) -> GatewayLayers:
     """Build the TLS settings for gateways. Raise ValueError if the TLS files cannot be loaded."""
     urls = {remote.name: remote.urls for remote in gateway.gateways}
     all_urls = [text for texts in urls.values() for text in texts]
     return GatewayLayers(
-        default=_layers(gateway.tls, all_urls, user=gateway.user),
+        default=_layers(gateway.tls, all_urls, user=gateway.user, checks=checks),
         remotes={
-            remote.name: _layers(remote.tls, remote.urls, user="")
+            remote.name: _layers(remote.tls, remote.urls, user="", checks=checks)
             for remote in gateway.gateways
             if remote.tls is not None
         },
     )
 
 
-def _layers(tls: TlsOptions | None, urls: Sequence[str], *, user: str) -> RouteLayers:
+def _layers(tls: TlsOptions | None, urls: Sequence[str], *, user: str, checks: ChecksFor) -> RouteLayers:
     if tls is None:
         return RouteLayers()
     # Lazy import: only needed with TLS.
@@ -98,6 +99,7 @@ def _layers(tls: TlsOptions | None, urls: Sequence[str], *, user: str) -> RouteL
         tls_timeout_s=tls.timeout_ns / 1e9,
         tls_name=next((host for host in hosts if not is_ip_address(host)), ""),
         cert_auth=build_cert_auth(tls, user=user, hosts=hosts),
+        checks=checks("Gateway", tls),
     )
 
 

@@ -20,6 +20,7 @@ from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
+from services.shared.net.tls_checks import ChecksFor
 from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
@@ -73,17 +74,17 @@ class ClusterService:
         """Return the gateway state, or None without gateways."""
         return None if self._gateways is None else self._gateways.clusters
 
-    def prepare(self, options: Options) -> ClusterLayers:
+    def prepare(self, options: Options, checks: ChecksFor) -> ClusterLayers:
         """Load the transport settings without applying them. Raise ValueError for invalid TLS files."""
         routes, gateways = None, None
         if (cluster := enabled_cluster(options)) is not None and self._plan.router_number == 1:
             from services.shared.cluster.routes.engine_transport import build_route_layers
 
-            routes = build_route_layers(cluster)
+            routes = build_route_layers(cluster, checks)
         if (gateway := enabled_gateway(options)) is not None:
             from services.router.cluster.gateways import gateway_layers
 
-            gateways = gateway_layers(gateway)
+            gateways = gateway_layers(gateway, checks)
         return ClusterLayers(routes=routes, gateways=gateways)
 
     def start_gateways(self, nursery: trio.Nursery, layers: GatewayLayers) -> GatewayService:

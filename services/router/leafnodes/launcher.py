@@ -13,6 +13,7 @@ from services.router.connections.connect_handler import DeferAuth
 from services.router.lifecycle.core import RouterCore
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.config.options.node import Options
+from services.shared.net.tls_checks import ChecksFor
 from services.shared.process.role_plan import (
     LEAF_LISTENER,
     RolePlan,
@@ -49,13 +50,13 @@ class LeafnodeLauncher:
         """Return the established leafnode connections."""
         return () if self._service is None else tuple(self._service.registry)
 
-    def prepare(self, options: Options, directory: AuthDirectory) -> LeafnodeConfig | None:
+    def prepare(self, options: Options, directory: AuthDirectory, checks: ChecksFor) -> LeafnodeConfig | None:
         """Compile the leafnode options, or return None if this router has never had leafnodes enabled."""
         if (options.leafnodes is None and self._service is None) or self._plan.router_number > 1:
             return None
         from services.router.leafnodes.setup import compile_leafnode_config
 
-        return compile_leafnode_config(self._plan, options, directory)
+        return compile_leafnode_config(self._plan, options, directory, checks)
 
     def apply(self, config: LeafnodeConfig | None) -> None:
         """Start or reload the service with the result of `prepare`."""

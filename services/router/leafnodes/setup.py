@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from services.router.auth.directory import AuthDirectory
 from services.router.config.advertise import split_host_port
 from services.router.config.compiler import JETSTREAM_API_LEVEL, leafnode_urls, websocket_urls
@@ -18,6 +20,8 @@ from services.router.listeners.config import compile_leafnode_tls
 from services.shared.cluster.routes.backoff import ErrorReporting
 from services.shared.config.options.leafnodes import LeafnodesOptions
 from services.shared.config.options.node import Options
+from services.shared.net.tls import build_tls_client
+from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.process.role_plan import LEAF_LISTENER, RolePlan
 from services.shared.telemetry.release import COMPATIBLE_RELEASE, PRODUCT, PRODUCT_VERSION
 
@@ -39,20 +43,27 @@ def build_leafnode_service(
     return service
 
 
-def compile_leafnode_config(plan: RolePlan, options: Options, directory: AuthDirectory) -> LeafnodeConfig:
+def compile_leafnode_config(
+    plan: RolePlan, options: Options, directory: AuthDirectory, checks: ChecksFor = no_checks
+) -> LeafnodeConfig:
     """Compile the leafnode options. Raise ValueError if the TLS files cannot be loaded."""
     leafnodes = options.leafnodes or LeafnodesOptions()
+    for remote in leafnodes.remotes:
+        if remote.tls is not None:
+            # Report an unusable key or cipher suite now. `insecure` saves loading the system's roots.
+            build_tls_client(replace(remote.tls, insecure=True))
     return LeafnodeConfig(
         policy=compile_leaf_policy(options, leafnodes, directory),
         server=_local_server(plan, options, leafnodes),
         listener=LeafListenerConfig(
-            tls=None if leafnodes.tls is None else compile_leafnode_tls(leafnodes.tls),
+            tls=None if leafnodes.tls is None else compile_leafnode_tls(leafnodes.tls, checks),
             compression=leafnodes.compression,
         ),
         remotes=RemotesConfig(
             reconnect_ns=leafnodes.reconnect_ns,
             reporting=ErrorReporting(connect=options.connect_error_reports, reconnect=options.reconnect_error_reports),
             remotes=leafnodes.remotes,
+            checks=checks,
         ),
     )
 

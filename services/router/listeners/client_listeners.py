@@ -23,6 +23,7 @@ from services.router.listeners.tls_rate_limit import WINDOW_NS, HandshakeRateLim
 from services.shared.config.options.node import Options
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.net.listeners import start_listening
+from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -36,6 +37,7 @@ class ClientListeners:
 
     __slots__ = (
         "_accept_scopes",
+        "_checks",
         "_connect_handler",
         "_engine",
         "_engine_listeners",
@@ -54,7 +56,9 @@ class ClientListeners:
         setup: ClientSetup,
         log: Logger,
         nursery: trio.Nursery,
+        checks: ChecksFor = no_checks,
     ) -> None:
+        self._checks = checks
         self._sockets = dict(sockets)
         self._engine = engine
         self._connect_handler = connect_handler
@@ -80,7 +84,7 @@ class ClientListeners:
             from services.router.listeners.config import compile_listener_config
             from services.router.listeners.handshaker import Handshaker
 
-            config = compile_listener_config(options, listener)
+            config = compile_listener_config(options, listener, self._checks)
             handshakers[listener] = Handshaker(config=config, setup=self._setup, log=self._log)
         return handshakers
 

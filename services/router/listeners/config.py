@@ -5,52 +5,50 @@ from __future__ import annotations
 from services.router.auth.directory import ListenerKind
 from services.router.listeners.handshaker import ListenerConfig
 from services.router.listeners.tls_handshake import TlsListenerConfig
-from services.router.listeners.tls_mode import TLS_FIRST, tls_mode
+from services.router.listeners.tls_mode import TLS_FIRST, TlsMode, tls_mode
 from services.router.listeners.tls_rate_limit import HandshakeRateLimiter
 from services.router.websocket.upgrade import upgrade_rules
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.net.tls import build_tls_server
+from services.shared.net.tls_checks import ChecksFor, HandshakeChecks, no_checks
 
 
-def compile_listener_config(options: Options, listener: ListenerKind) -> ListenerConfig:
+def compile_listener_config(options: Options, listener: ListenerKind, checks: ChecksFor = no_checks) -> ListenerConfig:
     """Compile a listener's settings. Raise ValueError, with nats-server's message, for an invalid TLS block."""
     if listener is ListenerKind.CLIENT:
         return ListenerConfig(
             listener=listener,
-            tls=None if options.tls is None else _client_tls(options.tls, options),
+            tls=None if options.tls is None else _client_tls(options.tls, options, checks),
             upgrade=None,
             max_payload_bytes=options.max_payload_bytes,
             proxied=options.proxy_protocol,
         )
     websocket = options.websocket
     assert websocket is not None, "a WebSocket listener requires a websocket block"
-    tls_config = None if websocket.no_tls or websocket.tls is None else _tls_first(websocket.tls)
+    tls_config = (
+        None
+        if websocket.no_tls or websocket.tls is None
+        else _listener_tls(websocket.tls, TLS_FIRST, checks("Client", websocket.tls))
+    )
     leafnodes = options.leafnodes is not None and options.leafnodes.port != 0
     rules = upgrade_rules(websocket, tls=tls_config is not None, leafnodes=leafnodes)
     return ListenerConfig(listener=listener, tls=tls_config, upgrade=rules, max_payload_bytes=options.max_payload_bytes)
 
 
-def _client_tls(tls: TlsOptions, options: Options) -> TlsListenerConfig:
-    return TlsListenerConfig(
-        server=build_tls_server(tls),
-        mode=tls_mode(tls, allow_non_tls=options.allow_non_tls, proxied=options.proxy_protocol),
-        timeout_ns=tls.timeout_ns,
-        rate=_rate_limiter(tls),
-    )
+def _client_tls(tls: TlsOptions, options: Options, checks: ChecksFor) -> TlsListenerConfig:
+    mode = tls_mode(tls, allow_non_tls=options.allow_non_tls, proxied=options.proxy_protocol)
+    return _listener_tls(tls, mode, checks("Client", tls))
 
 
-def compile_leafnode_tls(tls: TlsOptions) -> TlsListenerConfig:
+def compile_leafnode_tls(tls: TlsOptions, checks: ChecksFor) -> TlsListenerConfig:
     """Compile the leafnode listener's TLS settings. Raise ValueError if they are invalid."""
-    mode = tls_mode(tls, allow_non_tls=False, proxied=False)
-    return TlsListenerConfig(
-        server=build_tls_server(tls), mode=mode, timeout_ns=tls.timeout_ns, rate=_rate_limiter(tls)
-    )
+    return _listener_tls(tls, tls_mode(tls, allow_non_tls=False, proxied=False), checks("Leafnode", tls))
 
 
-def _tls_first(tls: TlsOptions) -> TlsListenerConfig:
+def _listener_tls(tls: TlsOptions, mode: TlsMode, checks: HandshakeChecks) -> TlsListenerConfig:
     return TlsListenerConfig(
-        server=build_tls_server(tls), mode=TLS_FIRST, timeout_ns=tls.timeout_ns, rate=_rate_limiter(tls)
+        server=build_tls_server(tls), mode=mode, timeout_ns=tls.timeout_ns, rate=_rate_limiter(tls), checks=checks
     )
 
 

@@ -27,6 +27,7 @@ from services.shared.net.tls import (
     send_all,
     tls_handshake,
 )
+from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
 from services.shared.telemetry.log import Level
 from services.shared.wire import errors
 from services.shared.wire.close_reasons import CloseReason
@@ -41,6 +42,7 @@ class TlsListenerConfig(Struct, frozen=True, kw_only=True):
     mode: TlsMode
     timeout_ns: int
     rate: HandshakeRateLimiter | None = None
+    checks: HandshakeChecks = NO_CHECKS
 
 
 class TlsEstablished(Struct, frozen=True, kw_only=True):
@@ -140,7 +142,10 @@ async def _run_handshake(stream: ByteStream, config: TlsListenerConfig, progress
     session = config.server.accept()
     try:
         with trio.move_on_after(config.timeout_ns / 1e9) as timeout:
+            await config.checks.before_accept(config.server)
             await tls_handshake(stream, session, progress.received)
+        if not timeout.cancelled_caught:
+            await config.checks.after_handshake(session, accepted_by=config.server)
     except TlsHandshakeError as error:
         return HandshakeFailed(
             reason=CloseReason.TLS_HANDSHAKE_FAILURE, text=str(error), level="ERR" if error.notable else "DBG"

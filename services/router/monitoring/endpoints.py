@@ -216,6 +216,7 @@ class RouterEndpoints:
             clusters=self._sources.clusters(),
             advertised=self._advertised(),
             jetstream=self._sources.jetstream_stats(),
+            ocsp_cache=self._sources.ocsp_cache(),
         )
 
     def _statsz(self, request: Request) -> dict[str, Any]:

@@ -14,6 +14,7 @@ from services.shared.cluster.advertised import configured_cluster
 from services.shared.config.options.gateway import RemoteGatewayOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
 from services.shared.config.options.node import Options
+from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
 from services.shared.config.urls.leafnodes import parse_leaf_url
 from services.shared.config.urls.routes import parse_gateway_url, parse_route_url
@@ -91,6 +92,7 @@ def varz(
     clusters: RemoteClusters | None = None,
     advertised: Advertised = NOTHING_ADVERTISED,
     jetstream: Mapping[str, Any] = NO_JETSTREAM,
+    ocsp_cache: Mapping[str, object] | None = None,
 ) -> dict[str, Any]:
     """Render VARZ. `totals` are the engine's counters; `http_requests` counts monitoring requests by path."""
     options = config.options
@@ -126,6 +128,8 @@ def varz(
     }
     result |= _labels(config)
     result |= _error_stats(totals)
+    if ocsp_cache:
+        result["ocsp_peer_cache"] = dict(ocsp_cache)
     if NATS_LISTENER in config.certificate_expiries:
         result["tls_cert_not_after"] = rfc3339(config.certificate_expiries[NATS_LISTENER])
     if options.proxies is not None:
@@ -153,7 +157,12 @@ def _identity(config: ActiveConfig) -> dict[str, Any]:
         result["tls_required"] = True
     if options.tls is not None and (options.tls.verify or options.tls.verify_and_map):
         result["tls_verify"] = True
+    result |= _ocsp_peer(options.tls)
     return result
+
+
+def _ocsp_peer(tls: TlsOptions | None) -> dict[str, bool]:
+    return {} if tls is None or tls.ocsp_peer is None else {"tls_ocsp_peer_verify": True}
 
 
 def _limits(options: Options) -> dict[str, Any]:
@@ -202,6 +211,7 @@ def _leaf(options: LeafnodesOptions, config: ActiveConfig) -> dict[str, Any]:
             "tls_timeout": json_seconds(tls.timeout_ns if tls else _TLS_TIMEOUT_NS),
             "tls_required": tls is not None,
             "tls_verify": tls is not None and (tls.verify or tls.verify_and_map),
+            **_ocsp_peer(tls),
             "tls_cert_not_after": "" if expiry is None else rfc3339(expiry),
         }
         result = {name: value for name, value in result.items() if value}
@@ -216,6 +226,7 @@ def _remote_hub(options: RemoteOptions) -> dict[str, Any]:
         "local_account": options.account or GLOBAL_ACCOUNT,
         **({} if options.tls is None else {"tls_timeout": json_seconds(options.tls.timeout_ns)}),
         "urls": [parse_leaf_url(text).address for text in options.urls],
+        **_ocsp_peer(options.tls),
     }
     denied = {name: subjects for name, subjects in denied.items() if subjects}
     return result | ({"deny": denied} if denied else {})
@@ -296,6 +307,7 @@ def _websocket(options: WebsocketOptions, config: ActiveConfig) -> dict[str, Any
         "same_origin": options.same_origin,
         "allowed_origins": list(options.allowed_origins),
         "compression": options.compression,
+        **_ocsp_peer(tls),
         "tls_cert_not_after": "" if expiry is None else rfc3339(expiry),
     }
     return {name: value for name, value in result.items() if value}

@@ -14,7 +14,7 @@ from services.shared.identity.distinguished_names import ATTRIBUTE_TYPES, Distin
 from services.shared.identity.errors import CertificateError
 
 if TYPE_CHECKING:
-    from cryptography.x509 import Certificate
+    from cryptography.x509 import Certificate, Name
 
 Attribute: TypeAlias = tuple[str, str | bytes]
 """A subject attribute: dotted OID and value."""
@@ -74,7 +74,7 @@ def parse_certificate(der: bytes) -> PeerCertificate:
 
     try:
         certificate = x509.load_der_x509_certificate(der)
-        subject = [[(a.oid.dotted_string, a.value) for a in rdn] for rdn in certificate.subject.rdns]
+        subject = _attributes(certificate.subject)
         emails, dns_names, uris = _alternative_names(certificate)
         key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     except (
@@ -97,6 +97,15 @@ def parse_certificate(der: bytes) -> PeerCertificate:
         spki_sha256=sha256(key).hexdigest(),
         cert_sha256=sha256(der).hexdigest(),
     )
+
+
+def format_name(name: Name) -> str:
+    """Format a subject or issuer as Go does, without the attributes that it has no name for."""
+    return _format_subject(_group_attributes(_attributes(name)))
+
+
+def _attributes(name: Name) -> list[list[Attribute]]:
+    return [[(attribute.oid.dotted_string, attribute.value) for attribute in rdn] for rdn in name.rdns]
 
 
 def _alternative_names(certificate: Certificate) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:

@@ -8,14 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypeAlias
 
-import trio
 from msgspec import Struct, field
 
 from services.shared.cluster.gateways.handshake import Established, InboundHandshake, OutboundHandshake
 from services.shared.cluster.routes.handshake import CheckPassword, Failed
 from services.shared.cluster.routes.handshake_io import RouteLayers, format_socket_error, run_password_check
 from services.shared.net.layered_stream import LayeredStream
-from services.shared.net.tls import TlsHandshakeError, TlsSession
+from services.shared.net.tls import TlsSession
 
 HandshakeResult: TypeAlias = "Established | Failed | str"
 """A handshake outcome, or an error message if the connection was lost."""
@@ -33,14 +32,7 @@ class GatewayLayers(Struct, frozen=True, kw_only=True):
 
 async def start_tls(stream: LayeredStream, session: TlsSession | None, layers: RouteLayers) -> str:
     """Run the TLS handshake if configured. Return an error message, or an empty string on success."""
-    if session is None:
-        return ""
-    try:
-        with trio.move_on_after(layers.tls_timeout_s) as limit:
-            await stream.start_tls(session)
-    except TlsHandshakeError as error:
-        return f"TLS gateway handshake error: {error.reason}"
-    return "TLS gateway handshake error: i/o timeout" if limit.cancelled_caught else ""
+    return await layers.secure(stream, session, label="gateway")
 
 
 async def run_handshake(stream: LayeredStream, handshake: InboundHandshake | OutboundHandshake) -> HandshakeResult:

@@ -216,12 +216,9 @@ class RouteDialer:
         layered = LayeredStream(stream.socket)
         try:
             with stream.socket:
-                outcome = (
-                    await start_tls(layered, self._settings.layers.dial(target.url.host), self._settings.layers)
-                    or outcome
-                )
-                if layered.tls is None and self._settings.layers.uses_tls:
-                    return outcome
+                layers = self._settings.layers
+                if failure := await start_tls(layered, layers.dial(target.url.host), layers):
+                    return failure
                 with trio.move_on_after(HANDSHAKE_TIMEOUT_S):
                     outcome = await run_handshake(layered, handshake, self._settings.layers)
                     if isinstance(outcome, Established):

@@ -24,6 +24,7 @@ from services.shared.engine.handover import Handover, RemoteServer, TimeoutOverr
 from services.shared.engine.layers import Layers
 from services.shared.engine.limits import peer_timeouts
 from services.shared.engine.rules import compile_permissions
+from services.shared.net.tls_checks import ChecksFor, no_checks
 from services.shared.wire.close_reasons import CloseReason
 
 ROUTE_PAYLOAD_BYTES: Final = 64 << 20
@@ -61,7 +62,7 @@ def register_accounts(
         )
 
 
-def build_route_layers(cluster: ClusterOptions) -> RouteLayers:
+def build_route_layers(cluster: ClusterOptions, checks: ChecksFor = no_checks) -> RouteLayers:
     """Build the TLS and compression settings. Raise ValueError if the TLS files are unusable."""
     if cluster.tls is None:
         return RouteLayers(rtt_thresholds_ns=cluster.compression.rtt_thresholds_ns)
@@ -77,6 +78,7 @@ def build_route_layers(cluster: ClusterOptions) -> RouteLayers:
         tls_timeout_s=tls.timeout_ns / 1e9,
         tls_name=next((host for host in hosts if not is_ip_address(host)), ""),
         cert_auth=build_cert_auth(tls, user=cluster.user, hosts=hosts),
+        checks=checks("Router", tls),
     )
 
 

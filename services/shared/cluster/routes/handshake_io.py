@@ -27,6 +27,7 @@ from services.shared.identity.certificates import parse_certificate
 from services.shared.identity.errors import CertificateError
 from services.shared.net.layered_stream import LayeredStream
 from services.shared.net.tls import TlsClient, TlsHandshakeError, TlsServer, TlsSession
+from services.shared.net.tls_checks import NO_CHECKS, HandshakeChecks
 from services.shared.telemetry.log import Logger
 
 HANDSHAKE_TIMEOUT_S: Final = 2.0
@@ -36,8 +37,6 @@ LINGER_S: Final = 0.2
 
 HandshakeResult: TypeAlias = "Established | Failed | str"
 """A handshake outcome, or an error message if the connection was lost."""
-
-TLS_TIMEOUT: Final = "TLS route handshake error: i/o timeout"
 
 
 class RouteLayers(Struct, frozen=True, kw_only=True):
@@ -53,6 +52,7 @@ class RouteLayers(Struct, frozen=True, kw_only=True):
     tls_timeout_s: float = 0.0
     cert_auth: CertificateAuth | None = None
     tls_name: str = ""
+    checks: HandshakeChecks = NO_CHECKS
 
     @property
     def uses_tls(self) -> bool:
@@ -79,17 +79,27 @@ class RouteLayers(Struct, frozen=True, kw_only=True):
         # Gossip carries IP addresses, which certificates rarely include.
         return self.client.dial(self.tls_name if self.tls_name and is_ip_address(host) else host)
 
+    async def secure(self, stream: LayeredStream, session: TlsSession | None, *, label: str) -> str:
+        """Run the handshake of a session from `accept` or `dial`. Return an error message that names `label`, or ""."""
+        if session is None:
+            return ""
+        server = None if session.is_client else self.server
+        try:
+            with trio.move_on_after(self.tls_timeout_s) as limit:
+                if server is not None:
+                    await self.checks.before_accept(server)
+                await stream.start_tls(session)
+            if limit.cancelled_caught:
+                raise TlsHandshakeError("i/o timeout")
+            await self.checks.after_handshake(session, accepted_by=server)
+        except TlsHandshakeError as error:
+            return f"TLS {label} handshake error: {error.reason}"
+        return ""
+
 
 async def start_tls(stream: LayeredStream, session: TlsSession | None, layers: RouteLayers) -> str:
     """Run the TLS handshake if configured. Return an error message, or an empty string on success."""
-    if session is None:
-        return ""
-    try:
-        with trio.move_on_after(layers.tls_timeout_s) as limit:
-            await stream.start_tls(session)
-    except TlsHandshakeError as error:
-        return f"TLS route handshake error: {error.reason}"
-    return TLS_TIMEOUT if limit.cancelled_caught else ""
+    return await layers.secure(stream, session, label="route")
 
 
 async def run_handshake(
