@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
-from collections import OrderedDict
+import binascii
 from typing import Any, Final, NoReturn
 
-from jwt import PyJWS, PyJWTError
+from jwt import DecodeError, PyJWS, PyJWTError
 from jwt.algorithms import Algorithm
+from jwt.utils import base64url_decode, base64url_encode
 
 from services.shared.identity.nkeys import sign, verify
 
 ALGORITHM: Final = "ed25519-nkey"
-VERIFIED_MAX: Final = 1 << 15
-"""Number of valid signatures to remember, at about 160 bytes each."""
 
 
 class _NkeyAlgorithm(Algorithm):
@@ -54,11 +52,20 @@ class _NatsJws(PyJWS):
     def get_algorithm_by_name(self, alg_name: str) -> Algorithm:
         return super().get_algorithm_by_name(ALGORITHM)
 
+    @staticmethod
+    def _decode_base64url_segment(segment: bytes, name: str) -> bytes:
+        """Accept only canonical, unpadded base64url. PyJWT also tests each character, which costs as much as Ed25519."""
+        try:
+            decoded = base64url_decode(segment)
+        except binascii.Error as error:
+            raise DecodeError(f"Invalid {name} encoding") from error
+        if base64url_encode(decoded) != segment:
+            raise DecodeError(f"Invalid {name} encoding")
+        return decoded
+
 
 _V1: Final = _NatsJws(_PayloadOnlyAlgorithm())
 _V2: Final = _NatsJws(_NkeyAlgorithm())
-_verified: Final[OrderedDict[bytes, None]] = OrderedDict()
-"""SHA-256 digests of the arguments of successful verifications, least recently used first."""
 
 
 def sign_payload(payload: bytes, *, seed: str) -> str:
@@ -67,19 +74,9 @@ def sign_payload(payload: bytes, *, seed: str) -> str:
 
 
 def has_valid_signature(token: str, *, issuer: str, algorithm: str, is_v1: bool) -> bool:
-    """Return whether `issuer` signed the token. `algorithm` is the header's `alg`, which the caller has accepted.
-
-    The answer depends on the arguments alone, so a positive one is remembered. Trust, expiry and revocation are not.
-    """
-    digest = hashlib.sha256(repr((token, issuer, algorithm, is_v1)).encode()).digest()
-    if digest in _verified:
-        _verified.move_to_end(digest)
-        return True
+    """Return whether `issuer` signed the token. `algorithm` is the header's `alg`, which the caller has accepted."""
     try:
         (_V1 if is_v1 else _V2).decode_complete(token, issuer, algorithms=(algorithm,))
     except PyJWTError:
         return False
-    _verified[digest] = None
-    if len(_verified) > VERIFIED_MAX:
-        _verified.popitem(last=False)
     return True
