@@ -7,10 +7,13 @@ from collections.abc import Callable
 
 import trio
 
+from services.shared.net.handshake_batches import handshake_batches
 from services.shared.telemetry.log import Logger
 
-ACCEPTS_MAX = 64
-"""Maximum number of connections accepted before yielding to other tasks."""
+ACCEPTS_MAX = 32
+"""Maximum number of connections accepted before yielding to other tasks. It bounds the work of one iteration of the
+event loop, of which a handshake needs several before its timeout.
+"""
 
 RETRY_DELAY_S = 0.1
 """Delay after accept() fails, typically for lack of file descriptors or memory."""
@@ -21,6 +24,7 @@ async def accept_loop(
 ) -> None:
     """Call `on_connection(socket, ip, port)` with each accepted, non-blocking socket, until cancelled."""
     while True:
+        await handshake_batches().wait_for_capacity()
         await trio.lowlevel.wait_readable(listener)
         for _ in range(ACCEPTS_MAX):
             try:
