@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 
 import trio
 
-from services.shared.config.jwt.active_accounts import summarize_account
+from services.shared.config.jwt.active_accounts import summarize_account, take_parsed
 from services.shared.config.options.node import Options
 from services.shared.config.reload.account_changes import AccountChanges
 from services.shared.process.control import ApplyJwts, ReloadOutcome
@@ -104,7 +104,8 @@ class AccountActivator:
                 if self._next is batch:
                     self._next = _Batch()
                 self._responded = trio.Event()
-                self._send(ApplyJwts(request_id=next(self._request_ids), tokens=batch.tokens))
+                parsed = take_parsed(batch.tokens.values())
+                self._send(ApplyJwts(request_id=next(self._request_ids), tokens=batch.tokens, parsed=parsed))
                 await self._responded.wait()
                 error = self._error
                 if self.relay is not None and not error:

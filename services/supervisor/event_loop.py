@@ -258,7 +258,7 @@ class SupervisorLoop:
             case RequestReload():
                 self._reloads.reload(Requester(process.spec.name, record.request_id))
             case ApplyJwts():
-                self._reloads.update_accounts(record.tokens, Requester(process.spec.name, record.request_id))
+                self._reloads.update_accounts(record, Requester(process.spec.name, record.request_id))
             case LookupAccount() | AccountLookupDone():
                 self._relay_account_lookup(record)
             case ReloadAck():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
+from functools import partial
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from services.resolver.activation import AccountActivator
 from services.router.config.account_changes import with_account_changes
 from services.router.config.compiler import compile_router_config
 from services.router.connections.connect_handler import RouterConfig
+from services.shared.config.jwt.active_accounts import parse_account_jwt, take_parsed
 from services.shared.config.jwt.loaded_accounts import LoadedAccounts
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
@@ -116,7 +118,7 @@ def test_work_does_not_grow_with_other_accounts() -> None:
     def count_load_push_and_delete() -> list[int]:
         account = Issuer("account")
         updates = (issue(account, "first"), issue(account, "second"), {account.public: ""})
-        return [count_calls(lambda tokens=tokens: node.update(tokens)) for tokens in updates]
+        return [count_calls(partial(node.update, tokens)) for tokens in updates]
 
     count_load_push_and_delete()  # Runs the lazy imports.
     alone = count_load_push_and_delete()
@@ -125,3 +127,15 @@ def test_work_does_not_grow_with_other_accounts() -> None:
     assert len(node.router.imports) == 200
     for before, after in zip(alone, count_load_push_and_delete(), strict=True):
         assert after - before < 50
+
+
+def test_supervisor_checks_only_the_issuer_of_an_account_that_the_resolver_verified() -> None:
+    supervisor, calls = Node().supervisor, {}
+    for name, issuer in (("unverified", OPERATOR), ("verified", OPERATOR), ("untrusted", UNTRUSTED)):
+        account = Issuer("account")
+        tokens = {account.public: account_jwt(account, issuer)}
+        if name != "unverified":
+            parse_account_jwt(tokens[account.public])
+        calls[name] = count_calls(partial(supervisor.update, tokens, take_parsed(tokens.values())))
+        assert (account.public in by_name(supervisor.options)) == (issuer is OPERATOR)
+    assert calls["verified"] < calls["unverified"] - 100

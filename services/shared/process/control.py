@@ -21,6 +21,7 @@ from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Level
 
 if TYPE_CHECKING:
+    from services.shared.config.options.accounts import AccountOptions
     from services.shared.config.reload.account_changes import AccountChanges
 
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
@@ -109,6 +110,8 @@ class ApplyJwts(Struct, frozen=True, kw_only=True):
 
     request_id: int
     tokens: Mapping[str, str]
+    parsed: tuple[AccountOptions, ...] = ()
+    """The accounts of those JWTs that the resolver has already verified."""
 
 
 class LookupAccount(Struct, frozen=True, kw_only=True):
@@ -175,7 +178,7 @@ class ChannelClosedError(Exception):
 class ControlChannel:
     """One end of the channel. Takes ownership of the descriptor and makes it non-blocking.
 
-    `on_pending` is called when a write would block. The owner should then wait for writability and call `flush`.
+    `on_pending` is called when data is left unsent. The owner should then wait for writability and call `flush`.
     """
 
     __slots__ = ("_dropped", "_in", "_out", "fd", "on_pending")
@@ -194,9 +197,15 @@ class ControlChannel:
         return bool(self._out)
 
     def send(self, record: ToRole | ToSupervisor) -> None:
-        """Queue a record and flush. If the peer has exited, only `receive` reports it."""
+        """Queue a record and flush. If the peer has exited, only `receive` reports it.
+
+        Account lookups come in thousands after a restart, so they wait for the next flush and share one write.
+        """
         self._out += encode_record(record)
-        self.flush()
+        if not isinstance(record, LookupAccount | AccountLookupDone):
+            self.flush()
+        elif self.on_pending is not None:
+            self.on_pending()
 
     def send_log(self, level: Level, text: str) -> None:
         """Send a log line, or count it as dropped if the send buffer is full."""

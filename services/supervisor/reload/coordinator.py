@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from services.shared.config.options.node import Options
-from services.shared.process.control import ChangeAccounts, Reload, ReloadOutcome
+from services.shared.process.control import ApplyJwts, ChangeAccounts, Reload, ReloadOutcome
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.process.role_process import RoleProcess
 from services.supervisor.reload.pending import PendingReload, Requester
@@ -50,9 +50,9 @@ class ReloadCoordinator:
             return
         self._broadcast(reloaded, requester)
 
-    def update_accounts(self, tokens: Mapping[str, str], requester: Requester) -> None:
+    def update_accounts(self, request: ApplyJwts, requester: Requester) -> None:
         """Apply account JWTs from the resolver."""
-        self._broadcast(self._reloader.update_accounts(tokens), requester)
+        self._broadcast(self._reloader.update_accounts(request.tokens, request.parsed), requester)
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
         if self._pending is not None:

@@ -6,7 +6,7 @@ configuration in effect.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from services.shared.config.options.node import Options
@@ -16,6 +16,7 @@ from services.supervisor.reload.result import ReloadError, ReloadFunction, Reloa
 
 if TYPE_CHECKING:
     from services.shared.config.jwt.loaded_accounts import LoadedAccounts
+    from services.shared.config.options.accounts import AccountOptions
 
 
 class Reloader:
@@ -40,14 +41,14 @@ class Reloader:
         self.options, self._accounts = reloaded.options, None
         return reloaded
 
-    def update_accounts(self, tokens: Mapping[str, str]) -> ReloadResult:
+    def update_accounts(self, tokens: Mapping[str, str], parsed: Iterable[AccountOptions] = ()) -> ReloadResult:
         """Apply account JWTs, keyed by account name. An empty JWT removes the account."""
         if self._accounts is None:
             # Imported lazily: only needed with a resolver.
             from services.shared.config.jwt.loaded_accounts import LoadedAccounts
 
             self._accounts = LoadedAccounts(self.options)
-        changes = self._accounts.update(tokens)
+        changes = self._accounts.update(tokens, parsed)
         self.options = self._accounts.options
         line = f"Accounts updated: {len(changes.accounts)}, removed: {len(changes.removed)}"
         return ReloadResult(options=self.options, lines=(line,), level="DBG", changes=changes)

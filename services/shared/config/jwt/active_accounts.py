@@ -7,6 +7,7 @@ accounts stay on disk until a user connects.
 from __future__ import annotations
 
 import math
+from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
@@ -21,6 +22,9 @@ from services.shared.identity.nkeys import KeyKind, is_public
 
 CACHE_SIZE: Final = 1 << 14
 """Number of parsed JWTs to cache. Signature verification dominates the cost of loading an account."""
+
+_parsed: Final[OrderedDict[str, AccountOptions]] = OrderedDict()
+"""By JWT, least recently used first."""
 
 
 class AccountSummary(Struct, frozen=True, kw_only=True):
@@ -53,10 +57,25 @@ def summarize_account(token: str) -> AccountSummary:
         return AccountSummary()
 
 
-@lru_cache(maxsize=CACHE_SIZE)
 def parse_account_jwt(token: str) -> AccountOptions:
     """Verify and parse an account JWT. Raise ClaimsError if it is invalid or unsupported."""
-    return build_account_options(verify_jwt(token, "account"), jwt=token)
+    account = _parsed.get(token) or build_account_options(verify_jwt(token, "account"), jwt=token)
+    cache_parsed(account)
+    return account
+
+
+def cache_parsed(account: AccountOptions) -> None:
+    """Keep the unmodified result of verifying and parsing a JWT, so that `parse_account_jwt` need not repeat that."""
+    assert account.claims is not None, "an account from a JWT has claims"
+    _parsed[account.claims.jwt] = account
+    _parsed.move_to_end(account.claims.jwt)
+    if len(_parsed) > CACHE_SIZE:
+        _parsed.popitem(last=False)
+
+
+def take_parsed(tokens: Iterable[str]) -> tuple[AccountOptions, ...]:
+    """Remove and return the cached accounts of these JWTs."""
+    return tuple(_parsed.pop(token) for token in tokens if token in _parsed)
 
 
 def find_exporters(accounts: Iterable[AccountOptions]) -> set[str]:

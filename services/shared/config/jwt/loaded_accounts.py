@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from services.shared.config.jwt.active_accounts import find_exporters, parse_account_jwt
+from services.shared.config.jwt.active_accounts import cache_parsed, find_exporters, parse_account_jwt
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import Export
@@ -42,8 +42,13 @@ class LoadedAccounts:
     def options(self) -> Options:
         return self._table.options
 
-    def update(self, tokens: Mapping[str, str]) -> AccountChanges:
-        """Apply JWTs, keyed by account, and return what changed. An empty or invalid JWT removes the account."""
+    def update(self, tokens: Mapping[str, str], parsed: Iterable[AccountOptions] = ()) -> AccountChanges:
+        """Apply JWTs, keyed by account, and return what changed. An empty or invalid JWT removes the account.
+
+        `parsed` holds the results of `parse_account_jwt` that are already known. Their issuers are still checked.
+        """
+        for account in parsed:
+            cache_parsed(account)
         loaded = self._table.by_name
         affected = _reachable(tokens, lambda name: self._importers.get(name, ()))
         validated = self._validate(affected, tokens)
