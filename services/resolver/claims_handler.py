@@ -14,6 +14,7 @@ from msgspec import Struct, field
 from services.resolver.profiles import select_profile
 from services.resolver.store import ClaimsStore, StoreFullError
 from services.shared.config.jwt.account_claims import build_account_options
+from services.shared.config.jwt.active_accounts import cache_parsed
 from services.shared.config.options.operators import OperatorOptions
 from services.shared.identity.errors import ClaimsError
 from services.shared.identity.jwt_validation import ANY_KIND, Claims, get_strings, verify_jwt
@@ -109,7 +110,7 @@ class ClaimsHandler:
         except ClaimsError as error:
             return ClaimsResult(account=account, error=f"{self._profile.failed} - {error}")
         try:
-            build_account_options(claims, jwt=token)
+            cache_parsed(build_account_options(claims, jwt=token))
         except ClaimsError as error:
             return ClaimsResult(account=account, error=f"{self._profile.invalid} - validation errors: [{error}]")
         return ClaimsResult(account=account)

@@ -14,16 +14,19 @@ from msgspec import Struct
 
 from services.router.auth.directory import Account, AuthDirectory, ConnectionType, User, UserKind
 from services.router.auth.user_template import expand_template
+from services.router.auth.verified_jwts import VerifiedJwts
 from services.shared.config.options.accounts import AccountClaims
 from services.shared.identity import revocations
 from services.shared.identity.errors import ClaimsError
-from services.shared.identity.jwt_validation import Claims, get_claim, verify_jwt
+from services.shared.identity.jwt_validation import Claims, get_claim
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.user_limits import UserLimits, has_user_limits, parse_user_limits
 from services.shared.telemetry.redaction import repr_without
 from services.shared.wire import errors
 
 SECOND_NS: Final = 1_000_000_000
+
+_verified: Final = VerifiedJwts()
 
 
 class InvalidJwtError(ValueError):
@@ -85,7 +88,7 @@ def validate_user_jwt(jwt: str, *, directory: AuthDirectory, address: str, now_n
     """Validate a user JWT and return its user. Raise InvalidJwtError on failure."""
     now_s = now_ns // SECOND_NS
     try:
-        claims = verify_jwt(jwt, "user")
+        claims = _verified.verify(jwt)
         if not is_public(claims.subject, KeyKind.USER):
             raise InvalidJwtError("User JWT subject is not a user public key")
         if problem := claims.check_validity_period(now_s):

@@ -11,6 +11,7 @@ from typing import Final, Protocol, TypeAlias
 
 from services.shared.config.options.tls import TlsOptions
 from services.shared.engine import tls
+from services.shared.net.handshake_batches import handshake_batches
 from services.shared.net.tls_files import load_pairs, load_roots
 
 TlsServer: TypeAlias = tls.TlsServer
@@ -96,7 +97,10 @@ async def tls_handshake(stream: ByteStream, session: TlsSession, received: bytes
 
 async def _feed(stream: ByteStream, session: TlsSession, received: bytes) -> None:
     try:
-        session.receive(received)
+        if session.version:
+            session.receive(received)
+        else:  # The first flight causes the key exchange.
+            await handshake_batches().run(lambda: session.receive(received))
     except tls.TlsError as error:
         try:
             await send_all(stream, session.take_output())
