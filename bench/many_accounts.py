@@ -1,13 +1,11 @@
 """Measures memory with thousands of accounts, and how fast thousands of clients reconnect with TLS and JWTs.
 
-    python -m bench.many_accounts [--accounts 10000] [--clients 5000] [--rounds 3] [--imports] [--server ours|theirs]
+    python -m bench.many_accounts [--accounts 10000] [--clients 5000] [--rounds 3] [--imports] [--routers 1]
 
-Each round runs these steps on one server and then on the other:
-
-1. Start it with a full resolver whose directory holds all accounts.
+1. Start each server with a full resolver whose directory holds all accounts.
 2. Load every account: its user logs in and leaves, 64 at a time.
-3. Connect all clients at once, each to a different account.
-4. Restart it and connect them again, so that each login has to load its account.
+3. Connect all clients at once, each to a different account. Rounds alternate between the servers.
+4. Do the same with a newly started server in each round, so that every login has to load its account.
 
 Memory is the proportional set size (PSS), summed over all processes of a server.
 """
@@ -15,13 +13,14 @@ Memory is the proportional set size (PSS), summed over all processes of a server
 from __future__ import annotations
 
 import argparse
+import contextlib
 import signal
 import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from bench.certificate import write_certificate
@@ -82,18 +81,40 @@ class Load:
             raise server.failure(str(error)) from None
 
 
-def measure_round(launch: LaunchSpec, config: str, load: Load) -> Iterator[Figure]:
-    with Server(launch, "tls", config=config) as server:
-        yield Figure(name="start: seconds until INFO", value=server.startup_seconds, is_rate=True)
-        wait_idle(server)
-        yield Figure(name="start: MiB", value=proportional_bytes(server.processes()) / MEBIBYTE)
-        yield from load.log_in_to_every_account(server)
-        wait_idle(server)
-        yield Figure(name="all accounts loaded: MiB", value=proportional_bytes(server.processes()) / MEBIBYTE)
-        yield from load.reconnect(server, "accounts loaded")
-    with Server(launch, "tls", config=config) as server:
-        wait_idle(server)
-        yield from load.reconnect(server, "after a restart")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Side:
+    """One of the compared servers and the figures measured on it."""
+
+    launch: LaunchSpec
+    config: str
+    figures: list[Figure] = field(default_factory=list)
+
+    def start(self) -> Server:
+        return Server(self.launch, "tls", config=self.config)
+
+
+def measure_memory(server: Server, load: Load) -> Iterator[Figure]:
+    yield Figure(name="start: seconds until INFO", value=server.startup_seconds, is_rate=True)
+    wait_idle(server)
+    yield Figure(name="start: MiB", value=proportional_bytes(server.processes()) / MEBIBYTE)
+    yield from load.log_in_to_every_account(server)
+    wait_idle(server)
+    yield Figure(name="all accounts loaded: MiB", value=proportional_bytes(server.processes()) / MEBIBYTE)
+
+
+def measure(sides: Sequence[Side], load: Load, *, rounds: int) -> None:
+    with contextlib.ExitStack() as stack:
+        servers = []
+        for side in sides:
+            servers.append(stack.enter_context(side.start()))
+            side.figures.extend(measure_memory(servers[-1], load))
+        for side, server in rounds * list(zip(sides, servers, strict=True)):
+            side.figures.extend(load.reconnect(server, "accounts loaded"))
+            wait_idle(server)
+    for side in rounds * list(sides):
+        with side.start() as server:
+            wait_idle(server)
+            side.figures.extend(load.reconnect(server, "after a restart"))
 
 
 def wait_idle(server: Server) -> None:
@@ -129,15 +150,17 @@ def run(options: argparse.Namespace, directory: Path) -> Mapping[str, Sequence[F
         clients=tenants.write_users(directory / "clients", options.clients),
         client_count=options.clients,
     )
-    configs = {
-        label: tenants.write_resolver(directory / label) for label in commands if options.server in (None, label)
-    }
-    figures: dict[str, list[Figure]] = {label: [] for label in configs}
-    for _ in range(options.rounds):
-        for label, config in configs.items():
-            launch = LaunchSpec(label=label, command=commands[label], directory=directory, certificate=certificate)
-            figures[label] += measure_round(launch, config, load)
-    return figures
+    extra_config = {"ours": f"fleet {{ routers: {options.routers} }}\n", "theirs": ""}
+    sides = [
+        Side(
+            launch=LaunchSpec(label=label, command=command, directory=directory, certificate=certificate),
+            config=tenants.write_resolver(directory / label) + extra_config[label],
+        )
+        for label, command in commands.items()
+        if options.server in (None, label)
+    ]
+    measure(sides, load, rounds=options.rounds)
+    return {side.launch.label: side.figures for side in sides}
 
 
 def main() -> None:
@@ -148,6 +171,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=5_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--imports", action="store_true", help="every account imports a service from one exporter")
+    parser.add_argument("--routers", type=int, default=1, help="number of natsfleet routers")
     options = parser.parse_args()
     if not 0 < options.clients <= options.accounts or options.rounds < 1:
         parser.error("--clients must be between 1 and --accounts, and --rounds at least 1")
