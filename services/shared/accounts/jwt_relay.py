@@ -47,7 +47,8 @@ class AccountRelay:
 
     def synchronize(self) -> None:
         """Request the current JWTs from the resolver."""
-        self._publish(subjects.ACCOUNTS_SYNC.encode(), msgspec.json.encode(list(self._tokens())))
+        names = [account.name for account in self.options.accounts if account.claims is not None]
+        self._publish(subjects.ACCOUNTS_SYNC.encode(), msgspec.json.encode(names))
 
     def look_up(self, account: str) -> None:
         """Request an account that a client is waiting for."""
@@ -70,16 +71,9 @@ class AccountRelay:
             self._publish(reply, outcome.error.encode())
 
     def _update(self, tokens: dict[str, str], reply: bytes) -> None:
-        current = self._tokens()
-        if not self._replies and all(current.get(name, "") == token for name, token in tokens.items()):
-            self._publish(reply, b"")
-            return
         request_id = next(self._request_ids)
         self._replies[request_id] = reply
         self._channel.send(ApplyJwts(request_id=request_id, tokens=tokens))
-
-    def _tokens(self) -> dict[str, str]:
-        return {account.name: account.claims.jwt for account in self.options.accounts if account.claims is not None}
 
     def _publish(self, subject: bytes, body: bytes) -> None:
         self._engine.publish([(self._account, subject, b"", 0, body)])

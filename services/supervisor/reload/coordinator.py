@@ -52,7 +52,11 @@ class ReloadCoordinator:
 
     def update_accounts(self, request: ApplyJwts, requester: Requester) -> None:
         """Apply account JWTs from the resolver."""
-        self._broadcast(self._reloader.update_accounts(request.tokens, request.parsed), requester)
+        updated = self._reloader.update_accounts(request.tokens, request.parsed)
+        if self._pending is None and updated.changes is not None and not updated.changes.names:
+            self._respond(requester)
+        else:
+            self._broadcast(updated, requester)
 
     def on_applied(self, role: str, *, loaded_at_ns: int) -> None:
         if self._pending is not None:
