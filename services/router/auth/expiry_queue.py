@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
+from typing import Final
 
 from services.router.auth.result import Authorized
+
+STALE_ENTRIES_MAX: Final = 1024
+"""The heap is rebuilt when its cancelled and replaced deadlines outnumber the others by this many."""
 
 
 class ExpiryQueue:
@@ -28,6 +32,8 @@ class ExpiryQueue:
         heapq.heappush(self._queue, (credentials.expires_ns, cid))
         if self._queue[0] == (credentials.expires_ns, cid):
             self.on_earlier_deadline()
+        if len(self._queue) > 2 * len(self._expiries) + STALE_ENTRIES_MAX:
+            self._queue = sorted((at_ns, waiting) for waiting, (at_ns, _) in self._expiries.items())
 
     def cancel(self, cid: int) -> None:
         """Remove a closed connection's deadline."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from services.router.auth.directory import Account, ConnectionType, ListenerKind, User, UserKind
 from services.router.auth.expiry_queue import ExpiryQueue
 from services.router.auth.jwt_validation import JwtCredentials
@@ -50,3 +52,15 @@ def test_rescheduling_replaces_deadline() -> None:
     assert queue.pop_expired(10) == [(2, "5")]
     assert queue.pop_expired(100) == [(0, "20")]
     assert queue.next_ns() is None
+
+
+def test_closed_connections_use_no_memory_behind_an_earlier_deadline() -> None:
+    queue, later = ExpiryQueue(), authorized_until(20)
+    queue.schedule(0, authorized_until(10))
+    blocks = sys.getallocatedblocks()
+    for cid in range(1, 50_000):
+        queue.schedule(cid, later)
+        queue.cancel(cid)
+    assert sys.getallocatedblocks() - blocks < 10_000
+    queue.schedule(1, later)
+    assert queue.pop_expired(100) == [(0, "10"), (1, "20")]
