@@ -1,6 +1,6 @@
 """Measures memory with thousands of accounts, and how fast thousands of clients reconnect with TLS and JWTs.
 
-    python -m bench.many_accounts [--accounts 10000] [--clients 5000] [--rounds 3] [--imports] [--routers 1]
+    python -m bench.many_accounts [--accounts 10000] [--clients 5000] [--rounds 3] [--imports] [--jetstream] [--routers 1]
 
 1. Start each server with a full resolver whose directory holds all accounts.
 2. Load every account: its user logs in and leaves, 64 at a time.
@@ -27,7 +27,7 @@ from bench.certificate import write_certificate
 from bench.prerequisites import find_nats_server, load_generator, our_command
 from bench.process_table import cpu_seconds, proportional_bytes
 from bench.rounds import RoundFailedError, run_generator
-from bench.servers import LaunchSpec, Server, ServerFailedError
+from bench.servers import LaunchSpec, Server, ServerFailedError, StorageSpec
 from bench.tenants import issue_tenants
 
 MEBIBYTE = 1 << 20
@@ -151,6 +151,9 @@ def run(options: argparse.Namespace, directory: Path) -> Mapping[str, Sequence[F
         client_count=options.clients,
     )
     extra_config = {"ours": f"fleet {{ routers: {options.routers} }}\n", "theirs": ""}
+    if options.jetstream:
+        storage = StorageSpec(directory=directory / "streams", sync="default")
+        extra_config = {label: text + storage.config(label) for label, text in extra_config.items()}
     sides = [
         Side(
             launch=LaunchSpec(label=label, command=command, directory=directory, certificate=certificate),
@@ -171,6 +174,7 @@ def main() -> None:
     parser.add_argument("--clients", type=int, default=5_000)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--imports", action="store_true", help="every account imports a service from one exporter")
+    parser.add_argument("--jetstream", action="store_true", help="enable JetStream, which no account may use")
     parser.add_argument("--routers", type=int, default=1, help="number of natsfleet routers")
     options = parser.parse_args()
     if not 0 < options.clients <= options.accounts or options.rounds < 1:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import asdict
 
 from services.shared.engine.rules import CompiledPermissions
 
@@ -103,14 +104,11 @@ class Handover(Struct, frozen=True, kw_only=True):
 
     def as_mapping(self) -> dict[str, object]:
         """Return the fields as the mapping that the native module expects."""
-        values = {name: getattr(self, name) for name in _HANDOVER_FIELDS}
+        values: dict[str, object] = asdict(self)
         rule = self.no_auth_rule
         values["timeouts"] = self.timeouts.as_tuple()
         values["no_auth_rule"] = None if rule is None else (*rule.info, rule.metadata, rule.headers)
         return values
-
-
-_HANDOVER_FIELDS: Final = Handover.__struct_fields__
 
 
 class AcceptInfo(Struct, frozen=True, array_like=True):

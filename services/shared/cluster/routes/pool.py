@@ -107,10 +107,12 @@ class PoolConfig(Struct, frozen=True, kw_only=True):
 
 def slot_of(account: str, *, size: int) -> int:
     """Return the FNV-1a hash of the account name, modulo the pool size."""
+    if size <= 1:
+        return 0
     value = _FNV_START
     for byte in account.encode():
         value = (value ^ byte) * _FNV_PRIME & _FNV_MASK
-    return value % size if size > 1 else 0
+    return value % size
 
 
 def routes_to_dial(
