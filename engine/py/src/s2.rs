@@ -1,6 +1,6 @@
 //! S2 sessions. Python completes the handshake, then moves the session into the engine.
 
-use natsfleet_core::transport::s2::{CompressionMode, Level, Writer};
+use natsfleet_core::transport::s2::{encode_snappy, CompressionMode, Level, Writer};
 use natsfleet_drive as drive;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyException, PyRuntimeError, PyValueError};
@@ -81,6 +81,12 @@ impl S2Session {
         let mut wire = Vec::new();
         self.session()?.compress(&[data], &mut Writer::default(), &mut wire);
         Ok(PyBytes::new(py, &wire))
+    }
+
+    /// Compresses `data` as a Snappy stream, which S2 readers accept too.
+    #[staticmethod]
+    fn encode_snappy<'py>(py: Python<'py>, data: &[u8]) -> Bound<'py, PyBytes> {
+        PyBytes::new(py, &encode_snappy(data))
     }
 }
 

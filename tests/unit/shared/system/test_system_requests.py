@@ -108,7 +108,7 @@ def test_invalid_required_body_gets_no_response(services: SystemServices, body: 
 
 
 def test_gzip_response() -> None:
-    sent = encode_response(b"text", request_headers=b"NATS/1.0\r\nAccept-Encoding: snappy, gzip\r\n\r\n")
+    sent = encode_response(b"text", request_headers=b"NATS/1.0\r\nAccept-Encoding: br, gzip\r\n\r\n")
     assert sent["headers"] == b"NATS/1.0\r\nContent-Encoding: gzip\r\n\r\n"
     assert gzip.decompress(sent["body"]) == b"text"
 

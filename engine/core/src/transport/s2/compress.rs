@@ -18,8 +18,17 @@ pub struct Compressor {
 
 /// Appends the encoded block, which can be larger than incompressible input. `Level::None` is treated as `Fast`.
 pub fn encode_block(plain: &[u8], level: Level, compressor: &mut Compressor, block: &mut Vec<u8>) {
-    push_size(block, plain.len());
-    let mut writer = BlockWriter { plain, block, emitted: 0, offset: 0 };
+    encode(BlockWriter { plain, block, emitted: 0, offset: 0, is_snappy: false }, level, compressor);
+}
+
+/// Appends a block without S2's extensions. `plain` has at most 64 KiB.
+pub(super) fn encode_snappy_block(plain: &[u8], compressor: &mut Compressor, block: &mut Vec<u8>) {
+    encode(BlockWriter { plain, block, emitted: 0, offset: 0, is_snappy: true }, Level::Fast, compressor);
+}
+
+fn encode(mut writer: BlockWriter<'_>, level: Level, compressor: &mut Compressor) {
+    let plain = writer.plain;
+    push_size(writer.block, plain.len());
     if plain.len() > INPUT_MARGIN {
         match level {
             Level::None | Level::Fast => encode_fast(&mut writer, &mut compressor.tables),
@@ -105,6 +114,7 @@ struct BlockWriter<'a> {
     emitted: usize,
     /// The offset of the last copy.
     offset: usize,
+    is_snappy: bool,
 }
 
 impl BlockWriter<'_> {
@@ -138,6 +148,12 @@ impl BlockWriter<'_> {
     fn emit_copy(&mut self, offset: usize, length: usize) {
         let same_offset = std::mem::replace(&mut self.offset, offset) == offset;
         let [low, high, third, fourth] = (offset as u32).to_le_bytes();
+        if self.is_snappy {
+            for start in (0..length).step_by(64) {
+                self.block.extend([(((length - start).min(64) - 1) as u8) << 2 | 2, low, high]);
+            }
+            return;
+        }
         if (MATCH_MIN..12).contains(&length) && offset < COPY1_OFFSET_LIMIT && !(same_offset && length <= 8) {
             self.block.extend([(high << 5) | ((length - 4) as u8) << 2 | 1, low]);
             return;

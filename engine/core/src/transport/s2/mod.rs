@@ -8,7 +8,7 @@
 //! - No input causes a panic, and [`CHUNK_PLAIN_BYTES_MAX`] bounds both decoded and partial chunks.
 //! - Padding is never buffered, and a reader owns no heap memory between chunks.
 //!
-//! Dictionaries, indexes and Snappy output are not supported.
+//! Dictionaries and indexes are not supported.
 
 mod block;
 mod compress;
@@ -23,7 +23,7 @@ pub use compress::{encode_block, Compressor};
 pub use error::S2Error;
 pub use level::{CompressionMode, Level};
 pub use reader::Reader;
-pub use writer::Writer;
+pub use writer::{encode_snappy, Writer};
 
 /// Maximum decoded size of a chunk, equal to S2's maximum block size.
 pub const CHUNK_PLAIN_BYTES_MAX: usize = 4 << 20;

@@ -1,6 +1,6 @@
 //! S2 stream encoder. Each flush is a complete stream.
 
-use super::compress::{encode_block, Compressor};
+use super::compress::{encode_block, encode_snappy_block, Compressor, COPY2_OFFSET_LIMIT};
 use super::level::Level;
 use super::{mask_crc, CHECKSUM_BYTES, CHUNK_BYTES, COMPRESSED, HEADER_BYTES, IDENTIFIER, UNCOMPRESSED};
 
@@ -65,6 +65,19 @@ impl Writer {
             wire.extend_from_slice(piece);
         }
     }
+}
+
+/// Returns `plain` in Snappy's framing format.
+pub fn encode_snappy(plain: &[u8]) -> Vec<u8> {
+    let (mut wire, mut block, mut compressor) = (b"\xff\x06\x00\x00sNaPpY".to_vec(), Vec::new(), Compressor::default());
+    for chunk in plain.chunks(COPY2_OFFSET_LIMIT) {
+        block.clear();
+        encode_snappy_block(chunk, &mut compressor, &mut block);
+        let (kind, data) = if block.len() < chunk.len() { (COMPRESSED, &block[..]) } else { (UNCOMPRESSED, chunk) };
+        push_header(&mut wire, kind, data.len() + CHECKSUM_BYTES, crc32c::crc32c(chunk));
+        wire.extend_from_slice(data);
+    }
+    wire
 }
 
 fn push_header(wire: &mut Vec<u8>, kind: u8, length: usize, crc: u32) {
