@@ -17,7 +17,14 @@ from services.jetstream_node.replicas.notifications import NotificationHandler
 from services.jetstream_node.role_exit import RoleExit
 from services.jetstream_node.rpc.coordinator import RpcCoordinator
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, BACKUP_TAG, REQUEST_TAG, RESPONSE_TAG, RPC_TAG
+from services.jetstream_node.transport.tags import (
+    ANNOUNCEMENT_TAG,
+    BACKUP_TAG,
+    REQUEST_TAG,
+    RESPONSE_TAG,
+    RPC_TAG,
+    USAGE_TAG,
+)
 from services.jetstream_node.wiring import Api, Core
 from services.jetstream_node.worker_events import WorkerEvents
 from services.shared.config.options.jetstream import JetStreamOptions
@@ -51,6 +58,7 @@ class JetStreamNode:
             BACKUP_TAG: api.backups.on_message,
             ANNOUNCEMENT_TAG: core.nodes.on_message,
             RPC_TAG: core.rpc_server.on_message,
+            USAGE_TAG: core.usage.on_message,
         }
 
     def load(self) -> None:
@@ -81,8 +89,11 @@ class JetStreamNode:
                     (system, HELLO, "", ANNOUNCEMENT_TAG),
                     (system, subjects.rpc, "", RPC_TAG),
                     (system, subjects.handoff, "", REQUEST_TAG),
+                    (system, subjects.usage, "", USAGE_TAG),
                 ]
             )
+        if not core.settings.standalone:
+            nursery.start_soon(core.usage.run, name="usage")
         nursery.start_soon(core.meta_group.run, self, core.settings.standalone, name="nodes")
         nursery.start_soon(core.incidents.run, name="health")
 

@@ -26,6 +26,7 @@ from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.cluster.meta_group import MetaGroup
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.cluster.roster import Roster
+from services.jetstream_node.cluster.usage_exchange import UsageExchange
 from services.jetstream_node.meta.announcement import Announcement
 from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.monitoring.collector import StatsCollector
@@ -79,6 +80,7 @@ class Core(Struct, frozen=True, kw_only=True):
     rpc_server: RpcServer
     rpc: PeerRpc
     incidents: IncidentReporter
+    usage: UsageExchange
 
 
 class Api(Struct, frozen=True, kw_only=True):
@@ -119,6 +121,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
 
     def on_change(change: AssignmentChange) -> None:
         registry.apply(change)
+        usage.on_assignment_change(change)
         reconciler.on_assignment_change(change)
         meta_group.announce_first_stream()
 
@@ -126,6 +129,9 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         return reconciler.is_idle()
 
     meta = MetaStore(store, resources.directory, keys=resources.keys, on_change=on_change, can_checkpoint=is_idle)
+    usage = UsageExchange(
+        store, meta.machine, registry, publisher, node_id=file.node_id, account_id_of=resources.numbers.number
+    )
     requester = Requester(store, publish=resources.engine.publish, use_scopes=options.feature_flags.js_api_reply_v2)
     interest = InterestWatches(store)
     source_links = SourceLinks(store, requester, meta.machine, domain=domain, log=log)
@@ -184,6 +190,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         rpc_server=rpc_server,
         rpc=PeerRpc(rpc_server, requester, nodes, meta, publisher, file),
         incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
+        usage=usage,
     )
 
 

@@ -38,9 +38,9 @@ def _summarize(
     for stream in streams:
         config = stream.config
         reserved[config.storage] += account.charged_bytes(config, config.max_bytes)
-        if stream.group in usage:
-            used[config.storage] += usage[stream.group].bytes * len(stream.assignment.peers)
-            consumers += usage[stream.group].consumers
+        current = usage.get(stream.group) or Usage(stream.reported_bytes, 0)
+        used[config.storage] += current.bytes * len(stream.assignment.peers)
+        consumers += current.consumers
     return {
         "memory": used["memory"],
         "storage": used["file"],

@@ -143,7 +143,7 @@ class Reconciler:
         self._schedule(group)
 
     def retry_all(self) -> None:
-        """Retry streams that failed to open, since their account may exist now."""
+        """Retry streams that failed to open, since their account may exist now, and follow enabled accounts."""
         for group, replica in list(self._replicas.items()):
             replica.open_error = ""
             self._schedule(group)
@@ -196,9 +196,8 @@ class Reconciler:
         replica = self._replicas.get(assignment.group) or ReplicaState()
         if not replica.is_open:
             return f"it cannot be opened: {replica.open_error}" if replica.open_error else "it is not open yet"
-        return (
-            "it is not served yet" if replica.is_leader and not replica.is_serving and not assignment.restorer else ""
-        )
+        should_serve = replica.is_leader and not assignment.restorer and not self._is_disabled(assignment.group)
+        return "it is not served yet" if should_serve and not replica.is_serving else ""
 
     async def wait_unreplicated_streams(self, *, timeout_s: float) -> None:
         """Wait until each stream hosted only on this node is serving or has failed to open."""
@@ -231,7 +230,8 @@ class Reconciler:
             return replica.is_serving and replica.version >= assignment.version
 
         def is_done() -> bool:
-            return is_serving() or bool(replica.open_error) or group not in self._machine.by_group
+            is_withheld = replica.is_open and self._is_disabled(group)
+            return is_serving() or is_withheld or bool(replica.open_error) or group not in self._machine.by_group
 
         await self._signals.wait_for(group, is_done, timeout_s=timeout_s)
         if replica.open_error:
@@ -241,8 +241,17 @@ class Reconciler:
 
     def _next_step(self, group: int, replica: ReplicaState) -> Step | None:
         return next_step(
-            self._machine.by_group.get(group), replica, local_id=self._leaders.local_id, is_suspended=self._is_suspended
+            self._machine.by_group.get(group),
+            replica,
+            local_id=self._leaders.local_id,
+            is_suspended=self._is_suspended,
+            is_disabled=self._is_disabled(group),
         )
+
+    def _is_disabled(self, group: int) -> bool:
+        """Return whether the stream's account has JetStream disabled."""
+        registered = self._registry.by_group.get(group)
+        return registered is not None and registered[0].limits is None
 
     def _get_replica(self, group: int) -> ReplicaState:
         return self._replicas.setdefault(group, ReplicaState())
@@ -251,7 +260,13 @@ class Reconciler:
         assignment = self._machine.by_group.get(group)
         is_hosted = assignment is not None and self._leaders.local_id in assignment.hosts and not assignment.restorer
         is_fit = replica.is_serving or (replica.is_readable and not self._is_stopping)
-        if self._nursery is not None and is_hosted and is_fit and not self._is_suspended:
+        if (
+            self._nursery is not None
+            and is_hosted
+            and is_fit
+            and not self._is_suspended
+            and not self._is_disabled(group)
+        ):
             self._direct_gets.offer(group, self._nursery, is_leader=replica.is_serving)
         else:
             self._direct_gets.withdraw(group)

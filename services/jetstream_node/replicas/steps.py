@@ -66,11 +66,20 @@ class ReplicaState:
 
 
 def next_step(
-    assignment: StreamAssignment | None, replica: ReplicaState, *, local_id: int, is_suspended: bool = False
+    assignment: StreamAssignment | None,
+    replica: ReplicaState,
+    *,
+    local_id: int,
+    is_suspended: bool = False,
+    is_disabled: bool = False,
 ) -> Step | None:
-    """Return the next step, or None if there is nothing to do."""
+    """Return the next step, or None if there is nothing to do.
+
+    A stream whose account has JetStream disabled is kept and replicated, but not served.
+    """
     is_assigned = assignment is not None and local_id in assignment.hosts
-    if replica.is_serving and (is_suspended or replica.lost_leadership or not (is_assigned and replica.is_leader)):
+    may_serve = is_assigned and replica.is_leader and not is_suspended and not is_disabled
+    if replica.is_serving and (replica.lost_leadership or not may_serve):
         return Step.LEAVE
     if is_suspended:
         return None
@@ -82,7 +91,7 @@ def next_step(
         return None
     if replica.version < assignment.version:
         return Step.CONFIGURE
-    if not replica.is_serving and not assignment.restorer:
+    if not replica.is_serving and not assignment.restorer and not is_disabled:
         return Step.SERVE
     if assignment.move_index and replica.completed_move >= assignment.move_index:
         return Step.SETTLE

@@ -7,6 +7,7 @@ Messages belong to the stream worker.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import islice
 
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
@@ -31,15 +32,17 @@ class Consumer:
 class Stream:
     """A stream's assignment and, on its leader, its consumers.
 
-    `pending_consumers` are still being created. They count toward limits and conflict checks.
+    `pending_consumers` are still being created. They count toward limits and conflict checks. `reported_bytes` is
+    the size that a leader on another node last reported, if the account has storage limits.
     """
 
-    __slots__ = ("assignment", "consumers", "pending_consumers")
+    __slots__ = ("assignment", "consumers", "pending_consumers", "reported_bytes")
 
     def __init__(self, assignment: StreamAssignment) -> None:
         self.consumers: dict[str, Consumer] = {}
         self.pending_consumers: dict[str, ConsumerConfig] = {}
         self.assignment = assignment
+        self.reported_bytes = 0
 
     @property
     def config(self) -> StreamConfig:
@@ -111,10 +114,11 @@ class Account:
 class Registry:
     """Accounts by ID and streams by Raft group, kept in sync with `MetaStateMachine`."""
 
-    __slots__ = ("accounts", "by_group")
+    __slots__ = ("_by_name", "accounts", "by_group")
 
     def __init__(self, accounts: dict[int, Account]) -> None:
         self.accounts = accounts
+        self._by_name: dict[str, Account] = {}
         self.by_group: dict[int, tuple[Account, Stream]] = {}
 
     def add_missing(self, assignments: Iterable[StreamAssignment]) -> None:
@@ -123,18 +127,16 @@ class Registry:
             if assignment.group not in self.by_group:
                 self.apply(AssignmentChange(None, assignment))
 
+    def _find_account(self, name: str) -> Account | None:
+        # Accounts are only ever added, so the newest are the ones that the index lacks.
+        for account in islice(reversed(self.accounts.values()), len(self.accounts) - len(self._by_name)):
+            self._by_name[account.name] = account
+        return self._by_name.get(name)
+
     def apply(self, change: AssignmentChange) -> None:
         """Apply a stream creation, update or deletion. Streams of unknown accounts are skipped."""
         assignment = change.after or change.before
-        account = next(
-            (
-                candidate
-                for candidate in self.accounts.values()
-                if assignment is not None and candidate.name == assignment.account
-            ),
-            None,
-        )
-        if account is None or assignment is None:
+        if assignment is None or (account := self._find_account(assignment.account)) is None:
             return
         name = assignment.config.name
         if name in account.streams:

@@ -14,3 +14,5 @@ ANNOUNCEMENT_TAG: Final = 4 << 32
 """Peer announcements."""
 RPC_TAG: Final = 5 << 32
 """RPC requests from peers."""
+USAGE_TAG: Final = 6 << 32
+"""Stream sizes from peers."""

@@ -57,6 +57,28 @@ class SetCatchUpLimit(Operation, frozen=True):
     max_bytes: int
 
 
+class StreamUsage(msgspec.Struct, frozen=True, kw_only=True):
+    """The size of one replica of a stream, and the quota that it counts against."""
+
+    account: int
+    replicas: int
+    storage: str
+    bytes: int
+
+
+class SetRemoteUsage(Operation, frozen=True):
+    """Set the sizes of streams by group, as their leaders reported them. None removes a stream."""
+
+    streams: list[tuple[int, StreamUsage | None]]
+
+
+class AwaitUsage(Operation, frozen=True):
+    """Wait until a stream that this node leads in an account with storage limits has changed size.
+
+    The response has the sizes by group, or null for a stream that this node no longer reports.
+    """
+
+
 class Rescue(Operation, frozen=True):
     """For `for_ns`, allow the group to recover as soon as `quorum` of its nodes respond."""
 

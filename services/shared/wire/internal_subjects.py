@@ -53,6 +53,8 @@ class ClusterSubjects:
         """Requests to the leader of a Raft group."""
         self.handoff = f"{prefix}.HANDOFF"
         """API requests that a former leader passes to its successor."""
+        self.usage = f"{prefix}.USAGE"
+        """The sizes of streams in accounts with storage limits."""
         self.dead_letter_prefix = f"{prefix}.DEAD."
         """Dead letters and their receipts; a hash of the account and the receiving stream's name follow."""
         self._inbox = f"{prefix}.INBOX."

@@ -13,6 +13,7 @@ use natsfleet_streams::formats::Format;
 use natsfleet_streams::stream::{
     Address, ApiError, BatchLimits, DueSchedules, Effects, InboundKind, OpenBatches, Stream, CLOCK_STEP_NS,
 };
+use serde_json::Value;
 
 use crate::clock::Clock;
 use crate::exchange::commands::StorageLimits;
@@ -32,6 +33,8 @@ pub(crate) struct Replicas {
     by_group: HashMap<u32, Replica>,
     effects: Effects,
     quotas: Quotas,
+    /// The request that waits for the next change in `quotas`.
+    usage_request: Option<u64>,
     batch_quota: BatchQuota,
     buffer_pool: BufferPool,
     /// Stream timers. An item is stale if its stream has been rescheduled.
@@ -66,6 +69,7 @@ impl Replicas {
             by_group: HashMap::new(),
             effects: Effects::default(),
             quotas: Quotas::default(),
+            usage_request: None,
             batch_quota: BatchQuota::default(),
             buffer_pool: BufferPool::default(),
             timers: BinaryHeap::new(),
@@ -107,7 +111,8 @@ impl Replicas {
     /// Closes a stream, releases its quota and fails its pending commands.
     pub(crate) fn remove(&mut self, group: u32) {
         self.touched.remove(&group);
-        self.quotas.record_usage(group, None);
+        self.quotas.record_usage(group, None, false);
+        self.report_usage();
         self.batch_quota.record(group, OpenBatches::default());
         if let Some(mut replica) = self.take(group) {
             self.events.fail_requests(replica.take_pending_commands());
@@ -120,6 +125,25 @@ impl Replicas {
 
     pub(crate) fn set_limits(&mut self, account: Option<u32>, limits: StorageLimits) {
         self.quotas.set(account, limits);
+        self.report_usage();
+    }
+
+    pub(crate) fn set_remote_usage(&mut self, group: u32, usage: Option<StreamUsage>) {
+        self.quotas.record_remote_usage(group, usage);
+    }
+
+    /// Responds to `request_id` as soon as there is a stream size to report to the other nodes.
+    pub(crate) fn await_usage(&mut self, request_id: u64) {
+        self.usage_request = Some(request_id);
+        self.report_usage();
+    }
+
+    fn report_usage(&mut self) {
+        if let Some(request_id) = self.usage_request.take_if(|_| self.quotas.has_changes()) {
+            let changes = self.quotas.take_changes().into_iter();
+            let response: Value = changes.map(|(group, bytes)| (group.to_string(), bytes)).collect();
+            self.events.respond(request_id, Ok(response.to_string()));
+        }
     }
 
     pub(crate) fn set_batch_limits(&mut self, limits: BatchLimits) {
@@ -169,7 +193,11 @@ impl Replicas {
             let (account, storage) = (replica.stream().setup().account, replica.stream().config().storage);
             self.batch_quota.record(group, replica.stream().open_batches());
             let (replicas, bytes) = (replica.stream().config().num_replicas, replica.stream().bytes());
-            self.quotas.record_usage(group, Some(StreamUsage { account, replicas, storage, bytes }));
+            self.quotas.record_usage(
+                group,
+                Some(StreamUsage { account, replicas, storage, bytes }),
+                replica.is_leader(),
+            );
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));
             if replica.detect_damage() {
                 self.damaged.insert(group);
@@ -178,6 +206,7 @@ impl Replicas {
                 replica.on_responded(*request_id);
             }
         }
+        self.report_usage();
         self.effects.propose.clear();
         let responses =
             self.effects.responses.drain(..).map(|(request_id, result)| Event::Response { request_id, result });

@@ -14,6 +14,7 @@ from services.jetstream_node.meta.state_machine import MetaStateMachine, StreamA
 from services.jetstream_node.replicas.reconciler import Reconciler
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.streams.registry import Registry
+from services.shared.config.options.accounts import AccountJetStream
 from services.shared.telemetry.log import Logger
 
 ME, OTHER, GROUP = 1, 2, 7
@@ -68,7 +69,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
     )
     stream = SimpleNamespace(consumers={}, config=assignment.config)
     machine: Any = SimpleNamespace(by_group={GROUP: assignment})
-    registry: Any = SimpleNamespace(by_group={GROUP: (SimpleNamespace(), stream)})
+    registry: Any = SimpleNamespace(by_group={GROUP: (SimpleNamespace(limits=AccountJetStream()), stream)})
     lifecycle: Any = SimpleNamespace(
         serve=make_recorder("serve"), stop_serving=lambda *_, **__: calls.append("stop_serving")
     )

@@ -10,6 +10,7 @@ use serde_json::{json, Value};
 
 use crate::exchange::commands::{Command, Placement};
 use crate::exchange::events::unavailable;
+use crate::replicas::quotas::StreamUsage;
 use crate::replicas::replica::Replica;
 use crate::replication::status;
 use crate::storage::wal::META;
@@ -25,6 +26,8 @@ enum Operation {
     SetFormat { version: u8 },
     SetBatchLimits { limits: BatchLimits },
     SetCatchUpLimit { max_bytes: usize },
+    SetRemoteUsage { streams: Vec<(u32, Option<StreamUsage>)> },
+    AwaitUsage {},
     Rescue { group: u32, quorum: usize, for_ns: u64 },
     Quarantine { group: u32, reason: String },
     LeaveMeta {},
@@ -63,8 +66,10 @@ impl StreamWorker {
                 self.transfers.start(&self.raft, &mut self.replicas, group, node)
             }
             Command::Operate { text, request_id } => {
-                let result = self.operate(&text).map_err(|cause| ApiError::new(ErrorCode::StoreFailed, cause));
-                self.events.respond(request_id, result.map(|response| response.to_string()));
+                if let Some(result) = self.operate(&text, request_id).transpose() {
+                    let result = result.map_err(|cause| ApiError::new(ErrorCode::StoreFailed, cause));
+                    self.events.respond(request_id, result.map(|response| response.to_string()));
+                }
             }
             Command::GroupStatus { group, request_id } => {
                 match status::group(&self.raft, &self.replicas, &self.meta, group, self.clock.elapsed_ns()) {
@@ -123,7 +128,8 @@ impl StreamWorker {
         Ok(())
     }
 
-    fn operate(&mut self, text: &str) -> Result<Value, String> {
+    /// Runs an operation and returns its response, unless that follows later.
+    fn operate(&mut self, text: &str, request_id: u64) -> Result<Option<Value>, String> {
         let operation = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let now_ns = self.clock.elapsed_ns();
         match operation {
@@ -135,29 +141,37 @@ impl StreamWorker {
             }
             Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
             Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
+            Operation::SetRemoteUsage { streams } => {
+                streams.into_iter().for_each(|(group, usage)| self.replicas.set_remote_usage(group, usage))
+            }
+            Operation::AwaitUsage {} => {
+                self.replicas.await_usage(request_id);
+                return Ok(None);
+            }
             Operation::Rescue { group, quorum, for_ns } => self.raft.rescue(group, quorum, now_ns + for_ns),
             Operation::Quarantine { group, reason } => {
                 self.lifecycle.retire(&mut self.raft, &mut self.replicas, &mut self.snapshots, group, &reason)?
             }
             Operation::LeaveMeta {} => self.raft.remove(META),
             Operation::Counters {} => {
-                return Ok(self
-                    .replicas
-                    .iter()
-                    .map(|(group, replica)| (group.to_string(), replica.stream().counters()))
-                    .collect());
+                return Ok(Some(
+                    self.replicas
+                        .iter()
+                        .map(|(group, replica)| (group.to_string(), replica.stream().counters()))
+                        .collect(),
+                ));
             }
             Operation::Status {} => {
-                return Ok(status::node(
+                return Ok(Some(status::node(
                     &mut self.raft,
                     &self.replicas,
                     &self.meta,
                     self.direct_gets.counters(),
                     now_ns,
-                ))
+                )))
             }
-            Operation::Inspect {} => return Ok(status::unhealthy(&self.raft, &self.replicas, now_ns)),
+            Operation::Inspect {} => return Ok(Some(status::unhealthy(&self.raft, &self.replicas, now_ns))),
         }
-        Ok(json!({}))
+        Ok(Some(json!({})))
     }
 }
