@@ -631,6 +631,12 @@ impl Engine {
         items.iter().map(|view| views::account(py, view)).collect()
     }
 
+    /// Returns views of the given accounts.
+    fn selected_accounts<'py>(&self, py: Python<'py>, ids: Vec<u32>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        let items = self.query(py, move |event_loop| event_loop.engine().selected_account_views(&ids))?;
+        items.iter().map(|view| views::account(py, view)).collect()
+    }
+
     /// Returns an account's pending service requests: `(subject, requester account, reply, shared, latency)`.
     fn pending_requests<'py>(&self, py: Python<'py>, account: u32, limit: usize) -> PyResult<Vec<Bound<'py, PyAny>>> {
         let items = self.query(py, move |event_loop| event_loop.engine().pending_requests(account, limit))?;

@@ -257,6 +257,11 @@ impl ManualEngine {
         self.manual.engine().account_views().iter().map(|view| views::account(py, view)).collect()
     }
 
+    /// Returns views of the given accounts.
+    fn selected_accounts<'py>(&mut self, py: Python<'py>, ids: Vec<u32>) -> PyResult<Vec<Bound<'py, PyAny>>> {
+        self.manual.engine().selected_account_views(&ids).iter().map(|view| views::account(py, view)).collect()
+    }
+
     /// Returns an account's pending service requests: `(subject, requester account, reply, shared, latency)`.
     fn pending_requests<'py>(
         &mut self,

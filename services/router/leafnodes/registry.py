@@ -9,6 +9,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from services.router.auth.directory import ConnectionType
+from services.router.connections.counts import ConnectionCounts, Count
 from services.router.connections.metadata import ConnectionMetadata
 
 
@@ -97,9 +98,10 @@ def leaf_prefix(ip: str, port: int, cid: int, *, websocket: bool) -> str:
 class LeafRegistry:
     """Established leafnode connections, keyed by connection ID."""
 
-    __slots__ = ("_peers",)
+    __slots__ = ("_counts", "_peers")
 
-    def __init__(self) -> None:
+    def __init__(self, counts: ConnectionCounts | None = None) -> None:
+        self._counts = counts or ConnectionCounts()
         self._peers: dict[int, LeafPeer] = {}
 
     def __iter__(self) -> Iterator[LeafPeer]:
@@ -112,15 +114,18 @@ class LeafRegistry:
         return self._peers.get(cid)
 
     def count(self, account: str) -> int:
-        """Return the number of leafnode connections in an account."""
-        return sum(peer.account == account for peer in self._peers.values())
+        """Return the number of leafnode connections in an account, on all servers."""
+        return self._counts.everywhere(account).leafnodes
 
     def add(self, peer: LeafPeer) -> None:
         self._peers[peer.cid] = peer
+        self._counts.local.add(peer.account, Count(leafnodes=1))
 
     def remove(self, cid: int) -> LeafPeer | None:
         """Remove and return a connection, if it is registered."""
-        return self._peers.pop(cid, None)
+        if (peer := self._peers.pop(cid, None)) is not None:
+            self._counts.local.add(peer.account, Count(leafnodes=-1))
+        return peer
 
     def find_duplicate(self, peer: LeafPeer) -> LeafPeer | None:
         """Return an existing inbound connection from the same server for the same pair of accounts."""

@@ -50,11 +50,3 @@ class Counters(msgspec.Struct):
             traffic=Traffic(*map(sum, zip(view.traffic, extra.traffic, strict=True))),
             slow_consumers=view.slow_consumers + extra.slow_consumers,
         )
-
-    def changed_accounts(self, before: Counters) -> list[str]:
-        """Return the accounts whose connection count differs from `before`."""
-        names = self.accounts.keys() | before.accounts.keys()
-        return [name for name in names if self._connections(name) != before._connections(name)]
-
-    def _connections(self, name: str) -> int:
-        return self.accounts[name].connections if name in self.accounts else 0

@@ -1,19 +1,20 @@
 """Present the routers of one node (`fleet { routers: N }`) as a single server.
 
 The first router sends the advertised cluster name and URLs to the others. A router that receives a monitoring request
-queries its siblings and merges their responses with its own.
+queries its siblings and merges their responses with its own. Connection counts are sent as they change.
 """
 
 from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Callable, Sequence
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol, TypeAlias
 
 import msgspec
 import trio
 
+from services.router.connections.counts import Count
 from services.router.monitoring.node_counters import Counters
 from services.shared.cluster.advertised import AdvertisedCluster
 from services.shared.engine.forwarding import ForwardingEngine
@@ -55,9 +56,37 @@ class Report(msgspec.Struct, tag=True):
     answer: bytes
 
 
-_DECODER: Final[msgspec.json.Decoder[ClusterView | ForwardApi | Query | Report]] = msgspec.json.Decoder(
-    ClusterView | ForwardApi | Query | Report
-)
+class CountsChanged(msgspec.Struct, tag=True):
+    """New connection counts of the sender by account and, from the first router, of all other servers together."""
+
+    local: Mapping[str, Count]
+    remote: Mapping[str, Count]
+
+
+class CloseSurplus(msgspec.Struct, tag=True):
+    """Connections that exceed their account's limit. Each router closes those that it has."""
+
+    cids: Sequence[int]
+
+
+_Message: TypeAlias = ClusterView | ForwardApi | Query | Report | CountsChanged | CloseSurplus
+_DECODER: Final[msgspec.json.Decoder[_Message]] = msgspec.json.Decoder(_Message)
+
+
+class CountListener(Protocol):
+    """Follows the siblings' connection counts. `link` identifies a sibling."""
+
+    def on_sibling_opened(self) -> None:
+        """Handle a new link, whose router knows no counts yet."""
+
+    def on_sibling_counts(self, link: int, counts: CountsChanged) -> None:
+        """Handle changed counts."""
+
+    def on_sibling_closed(self, link: int) -> None:
+        """Handle the loss of a router and its connections."""
+
+    def on_surplus(self, cids: Sequence[int]) -> None:
+        """Handle `CloseSurplus`."""
 
 
 class Siblings:
@@ -81,8 +110,7 @@ class Siblings:
         self.on_api_forwarding: Callable[[], None] = lambda: None
         self._ids = itertools.count(1)
         self._queries: dict[int, trio.MemorySendChannel[bytes]] = {}
-        self.on_account_change: Callable[[Sequence[str]], None] = lambda accounts: None
-        """Called with the accounts whose number of connections has changed in another router."""
+        self.listener: CountListener | None = None
 
     def counters(self) -> Sequence[Counters]:
         """Return the latest counters of each sibling."""
@@ -97,6 +125,14 @@ class Siblings:
         """Instruct the siblings to forward JetStream API requests to nats-server."""
         self._forwards_api = True
         self._broadcast(ForwardApi())
+
+    def send_counts(self, *, local: Mapping[str, Count], remote: Mapping[str, Count]) -> None:
+        """Broadcast changed connection counts."""
+        self._broadcast(CountsChanged(local, remote))
+
+    def close_surplus(self, cids: Sequence[int]) -> None:
+        """Instruct the siblings to close connections that exceed an account's limit."""
+        self._broadcast(CloseSurplus(cids))
 
     async def query(self, query: Query) -> list[bytes]:
         """Query all siblings and return their responses. This also refreshes their counters."""
@@ -130,6 +166,8 @@ class Siblings:
             self._engine.send_to_peer(cid, info_line(self._view))
         if self._forwards_api:
             self._engine.send_to_peer(cid, info_line(ForwardApi()))
+        if self.listener is not None:
+            self.listener.on_sibling_opened()
 
     def on_info(self, cid: int, text: bytes) -> None:
         match _DECODER.decode(text):
@@ -142,10 +180,15 @@ class Siblings:
             case Query() as query:
                 self._engine.send_to_peer(cid, info_line(self._report(query)))
             case Report() as report:
-                before, self._counters[cid] = self._counters[cid], report.counters
-                self.on_account_change(report.counters.changed_accounts(before))
+                self._counters[cid] = report.counters
                 if report.id in self._queries:
                     self._queries[report.id].send_nowait(report.answer)
+            case CountsChanged() as counts if self.listener is not None:
+                self.listener.on_sibling_counts(cid, counts)
+            case CloseSurplus(cids) if self.listener is not None:
+                self.listener.on_surplus(cids)
 
     def on_close(self, cid: int) -> None:
-        self.on_account_change(Counters().changed_accounts(self._counters.pop(cid)))
+        del self._counters[cid]
+        if self.listener is not None:
+            self.listener.on_sibling_closed(cid)

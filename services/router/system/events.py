@@ -132,6 +132,8 @@ class SystemEvents:
         self.is_primary = True
         """False in additional routers, which publish only their own clients' connects and disconnects."""
         self.node_wide: Callable[[str, AccountView], AccountView] = lambda name, view: view
+        self.on_heartbeat: Callable[[str, str], None] = lambda server_id, name: None
+        self.on_shutdown: Callable[[str], None] = lambda server_id: None
 
     def start(self, account: int) -> None:
         """Start publishing in `account` and subscribe to other servers' events."""
@@ -246,7 +248,10 @@ class SystemEvents:
             return
         if tag == _SHUTDOWN_TAG:
             self.known.on_shutdown(server_id)
-        elif self.known.on_heartbeat(server_id, now_ns, name=name, cluster=cluster):
+            self.on_shutdown(server_id)
+            return
+        self.on_heartbeat(server_id, name)
+        if self.known.on_heartbeat(server_id, now_ns, name=name, cluster=cluster):
             self.publish_statsz(now_ns=now_ns)
 
     def _account_subjects(self, account: str) -> AccountSubjects:
@@ -274,8 +279,11 @@ class SystemEvents:
         }
         if not any(subject in subscribed for name in names for subject in self._account_subjects(name).conns):
             return {}
-        views = ((self._numbers.name(view.number), view) for view in self._engine.views.accounts())
-        return {name: self.node_wide(name, view) for name, view in views if name in names}
+        return self._views(names)
+
+    def _views(self, names: Iterable[str]) -> dict[str, AccountView]:
+        views = self._engine.views.selected_accounts([self._numbers.number(name) for name in names])
+        return {(name := self._numbers.name(view.number)): self.node_wide(name, view) for view in views}
 
     def _publish_conns(
         self, account: str, counts: dict[str, AccountView], subscribed: set[bytes], *, now_ns: int
@@ -296,12 +304,8 @@ class SystemEvents:
     def _publish_periodic_conns(self, names: list[str], *, now_ns: int) -> None:
         if self._account is None:
             return
-        views = {self._numbers.name(view.number): view for view in self._engine.views.accounts()}
-        views = {name: self.node_wide(name, views[name]) for name in names if name in views}
         busy = {
-            name: views[name]
-            for name in names
-            if name in views and (views[name].connections or self.leafnode_count(name))
+            name: view for name, view in self._views(names).items() if view.connections or self.leafnode_count(name)
         }
         subscribed = self._with_interest([subject for name in busy for subject in self._account_subjects(name).conns])
         for name in tuple(busy):

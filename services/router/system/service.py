@@ -6,7 +6,7 @@ import itertools
 import json
 import random
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -20,9 +20,13 @@ from services.router.connections.closed_ring import ClosedConnection, ClosedRing
 from services.router.lifecycle.core import RouterCore
 from services.router.system.client import SystemClient
 from services.router.system.events import EventSource, SystemEvents, is_event
+from services.router.system.limits.service import AccountLimits, Surroundings
+from services.router.system.limits.tracker import Links, PeerLinks
+from services.router.system.peer_requests import PeerRequests
 from services.router.system.reload_requests import ReloadRequests
 from services.router.system.report_relay import RELAY_TAG
 from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemRequests
+from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
 from services.shared.config.options.node import Options
 from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, TraceReported
 from services.shared.engine.handover import Handover
@@ -62,6 +66,19 @@ class Topology(Struct, frozen=True, kw_only=True):
     unreachable_routes: Callable[[], list[str]]
     ocsp_cache: Callable[[], Mapping[str, object]] = dict
 
+    def route_links(self) -> Links:
+        """Return the routes to each server."""
+        links: dict[str, list[int]] = {}
+        for peer in self.peers():
+            links.setdefault(peer.info.server_id, []).append(peer.cid)
+        return links
+
+    def gateway_links(self) -> Links:
+        """Return the outbound gateway to each connected cluster."""
+        if (clusters := self.clusters()) is None:
+            return {}
+        return {name: [gateway.cid] for name in clusters.names if (gateway := clusters.outbound(name)) is not None}
+
 
 class SystemService:
     """Owns the router's `$SYS` services. `request_reload` asks the supervisor for a config reload."""
@@ -78,6 +95,8 @@ class SystemService:
         self._info = server_info(plan.options, plan.identity)
         self._reloads = ReloadRequests(request_reload)
         self._plan = plan
+        self._core = core
+        self._accounts = connect_handler.config.directory.accounts
         self._engine = engine
         self._connect_handler = connect_handler
         self._numbers = numbers
@@ -124,9 +143,11 @@ class SystemService:
         is_first = self.events.is_primary = self._plan.router_number == 1
         if name is None:
             self._engine.install_account(number)
+        self._start_peer_requests(number, nursery)
         if is_first:
             self.requests.listen(number)
         if name is not None:
+            self._subscriber_counts.listen()
             if is_first and self._has_jetstream:
                 self._system_client.subscribe(account=number, subject=JETSTREAM_STATS, tag=_JETSTREAM_STATS_TAG)
             if enabled_cluster(self._plan.options) or self._plan.options.gateway is not None:
@@ -138,7 +159,53 @@ class SystemService:
             if is_first:
                 nursery.start_soon(self._run_heartbeat, name="system events")
         self._serve_accounts()
+        self._track_servers(self._accounts)
         return number
+
+    def _start_peer_requests(self, account: int, nursery: trio.Nursery) -> None:
+        core, topology, server_id = self._core, self._topology, self._plan.identity.server_id
+        self._peers = peers = PeerRequests(
+            self._system_client, account=account, server_id=server_id, inbox=f"$SYS._INBOX.{unique_id()}", log=core.log
+        )
+        surroundings = Surroundings(
+            events=self.events,
+            links=PeerLinks(routes=topology.route_links, gateways=topology.gateway_links),
+            leafnodes=topology.leafnodes,
+            respond=self._list_connections,
+            flush=self.flush,
+        )
+        self._limits = AccountLimits(core, peers, surroundings, nursery)
+        layout = NodeLayout(
+            is_primary=self.events.is_primary,
+            may_have_servers=_may_have_servers(self._plan.options),
+            is_peer=lambda cid: self.requests.is_peer(cid) or any(peer.cid == cid for peer in topology.leafnodes()),
+            leafnodes=topology.leafnodes,
+            ask_siblings=self._count_in_siblings,
+        )
+        self._subscriber_counts = SubscriberCounts(core, peers, layout, nursery)
+
+    def _track_servers(self, accounts: Iterable[str]) -> None:
+        """Count other servers' connections once one of `accounts` has a limit, or a resolver can load one that has."""
+        directory, options = self._connect_handler.config.directory, self._active_options[0]
+        can_track = self.events.is_primary and directory.system_account is not None and _may_have_servers(options)
+        if can_track and (directory.has_resolver or any(map(self._limits.is_limited, accounts))):
+            self._limits.track_servers()
+
+    async def wait_for_counts(self) -> None:
+        """Wait, for a limited time, until the connection counts of all route peers are known."""
+        await self._limits.wait_current()
+
+    def _list_connections(self, account: str, body: bytes) -> bytes:
+        from services.shared.system.requests import Requester
+
+        return self.requests.build_response("ACCOUNT.CONNZ", body, Requester(account=account))
+
+    async def _count_in_siblings(self, body: bytes) -> list[bytes]:
+        if self._siblings is None:
+            return []
+        from services.router.monitoring.siblings import Query
+
+        return await self._siblings.query(Query(endpoint=NSUBS, body=body))
 
     async def _run_heartbeat(self) -> None:
         while True:
@@ -147,6 +214,7 @@ class SystemService:
 
     def flush(self, *, from_engine: bool = False) -> None:
         """Publish queued system events. Set `from_engine` only if all of them originated in the engine."""
+        self._limits.flush()
         self.events.flush(now_ns=time.monotonic_ns(), wall_ns=time.time_ns(), from_engine=from_engine)
 
     def on_authorized(self, handover: Handover, account: str, previous_account: str) -> None:
@@ -214,13 +282,14 @@ class SystemService:
     def attach_siblings(self, siblings: Siblings) -> None:
         """Include the node's other routers in responses and events."""
         self._siblings = siblings
+        self._limits.attach_siblings(siblings)
         if self.events.is_primary:
-            self.events.node_wide = self._sources().node_wide
-            siblings.on_account_change = self._accounts_changed
+            self.events.node_wide = partial(self._node_wide, self._sources())
 
-    def _accounts_changed(self, accounts: Sequence[str]) -> None:
-        for account in accounts:
-            self.events.account_changed(account)
+    def _node_wide(self, sources: MonitoringSources, name: str, view: AccountView) -> AccountView:
+        """Add the siblings' polled traffic and their current number of clients."""
+        connections = view.connections + self._core.counts.siblings.total[name].clients
+        return replace(sources.node_wide(name, view), connections=connections)
 
     def report(self, query: Query) -> Report:
         """Build this router's part of a response that a sibling router is aggregating."""
@@ -229,11 +298,11 @@ class SystemService:
         from services.shared.system.requests import Requester
 
         local = replace(self._sources(), siblings=tuple)
-        response = (
-            self.requests.build_response(query.endpoint, query.body, Requester(account=query.account))
-            if query.endpoint
-            else b""
-        )
+        response = b""
+        if query.endpoint == NSUBS:
+            response = self._subscriber_counts.count_locally(query.body)
+        elif query.endpoint:
+            response = self.requests.build_response(query.endpoint, query.body, Requester(account=query.account))
         return Report(query.id, Counters.from_engine(local.totals(), local.accounts()), response)
 
     def reload(self, options: Options, *, loaded_ns: int) -> None:
@@ -245,16 +314,33 @@ class SystemService:
         self._info = server_info(options, self._plan.identity)
         if self._endpoints is not None:
             self._endpoints.reload(*self._active_options)
+        accounts = self._connect_handler.config.directory.accounts
+        self._apply_limits([name for name, account in accounts.items() if self._accounts.get(name) != account])
 
-    def _serve_accounts(self) -> None:
-        """Enable the per-account monitoring requests in every account, provided there is a system account."""
+    def change_accounts(self, names: Collection[str], options: Options, *, loaded_ns: int) -> None:
+        """Apply options that differ only in these accounts. The CONNECT handler must be updated first."""
+        self._serve_accounts(names)
+        self._active_options = options, loaded_ns
+        if self._endpoints is not None:
+            self._endpoints.reload(options, loaded_ns)
+        self._apply_limits(names)
+
+    def _apply_limits(self, changed: Collection[str]) -> None:
+        self._accounts = self._connect_handler.config.directory.accounts
+        self._track_servers(changed)
+        self._limits.apply(changed)
+
+    def _serve_accounts(self, names: Collection[str] | None = None) -> None:
+        """Enable the monitoring requests in these accounts or in all, provided there is a system account."""
         directory = self._connect_handler.config.directory
         if directory.system_account is not None:
-            for account in directory.accounts.values():
+            for account in filter(None, map(directory.accounts.get, directory.accounts if names is None else names)):
                 self.requests.serve_account(self._numbers.number(account.name), is_system=account.is_system)
 
     def on_message(self, event: Delivery) -> None:
         """Handle a message delivered to one of the server's internal subscriptions."""
+        if self._peers.on_message(event):
+            return
         if event.tag == _JETSTREAM_STATS_TAG:
             self._jetstream_stats = event.payload
         elif event.tag == RELAY_TAG:
@@ -354,6 +440,10 @@ class SystemService:
             jetstream_stats=lambda: json.loads(self._jetstream_stats),
             siblings=tuple if self._siblings is None else self._siblings.counters,
         )
+
+
+def _may_have_servers(options: Options) -> bool:
+    return any(block is not None for block in (enabled_cluster(options), options.gateway, options.leafnodes))
 
 
 def unique_id() -> str:

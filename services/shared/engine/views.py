@@ -106,6 +106,11 @@ class GatewayAccountView(Struct, frozen=True):
     queue_subscriptions: int
 
 
+def _account_view(row: "_native._Account") -> AccountView:
+    number, connections, traffic, slow_consumers, lookups = row
+    return AccountView(number, connections, Traffic(*traffic), slow_consumers, SublistStats(*lookups))
+
+
 class EngineViews:
     """Queries shared by the threaded and manual engines."""
 
@@ -149,8 +154,11 @@ class EngineViews:
 
     def accounts(self, number: int | None = None) -> list[AccountView]:
         """Return all accounts ordered by ID, or only the account `number`."""
-        selected = (a for a in self._engine.accounts() if number is None or a[0] == number)
-        return [AccountView(a[0], a[1], Traffic(*a[2]), a[3], SublistStats(*a[4])) for a in selected]
+        return list(map(_account_view, self._engine.accounts())) if number is None else self.selected_accounts([number])
+
+    def selected_accounts(self, numbers: Sequence[int]) -> list[AccountView]:
+        """Return the given accounts, at a cost that does not depend on the others."""
+        return list(map(_account_view, self._engine.selected_accounts(numbers)))
 
     def pending_requests(self, account: int, *, at_most: int) -> list[PendingRequest]:
         """Return the service requests from other accounts that await a response in `account`."""

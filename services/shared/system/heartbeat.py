@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice, takewhile
 from typing import Final
 
 SECOND_NS: Final = 1_000_000_000
@@ -47,17 +48,19 @@ class AccountHeartbeats:
 
     def __init__(self) -> None:
         self._due_ns: dict[str, int] = {}
+        """In order of time."""
 
     def mark_sent(self, account: str, now_ns: int) -> None:
+        self._due_ns.pop(account, None)
         self._due_ns[account] = now_ns + ACCOUNT_INTERVAL_NS
 
     def pop_due(self, now_ns: int) -> list[str]:
         """Remove and return the accounts that are due. `mark_sent` schedules them again."""
-        due = [account for account, due_ns in self._due_ns.items() if now_ns >= due_ns]
+        due = list(takewhile(lambda account: now_ns >= self._due_ns[account], self._due_ns))
         for account in due:
             del self._due_ns[account]
         return due
 
     def next_ns(self, *, at_latest_ns: int) -> int:
         """Return the next deadline, capped at `at_latest_ns`."""
-        return min((*self._due_ns.values(), at_latest_ns))
+        return min((*islice(self._due_ns.values(), 1), at_latest_ns))

@@ -172,16 +172,17 @@ impl Accounts {
 
     /// Returns views of all accounts, in ID order.
     pub(crate) fn account_views(&self) -> Vec<AccountView> {
-        self.iter()
-            .zip(0..)
-            .map(|(account, id)| AccountView {
-                id,
-                conns: account.conns,
-                traffic: account.traffic,
-                slow_consumers: account.slow_consumers,
-                sublist: account.sublist_stats(),
-            })
-            .collect()
+        (0..).map_while(|id| self.account_view(id)).collect()
+    }
+
+    pub(crate) fn account_view(&self, id: u32) -> Option<AccountView> {
+        self.get(id).map(|account| AccountView {
+            id,
+            conns: account.conns,
+            traffic: account.traffic,
+            slow_consumers: account.slow_consumers,
+            sublist: account.sublist_stats(),
+        })
     }
 
     pub(crate) fn reset_match_caches(&mut self) {

@@ -128,11 +128,15 @@ impl Engine {
         }
     }
 
-    /// Updates a connection's limits after a reload.
+    /// Updates a connection's limits after a reload. Closes it if it has more subscriptions than the new limit.
     pub fn set_limits(&mut self, cid: u64, payload_max: u64, subs_max: u32) {
         if let Some(conn) = self.conns.by_cid_mut(cid) {
             conn.admission.payload_max = payload_max;
             conn.admission.subs_max = subs_max;
+            if conn.subs.len() > subs_max as usize {
+                let text = crate::protocol::errors::MAXIMUM_SUBSCRIPTIONS_EXCEEDED;
+                self.close(cid, CloseReason::MaximumSubscriptionsExceeded, Some(text));
+            }
         }
     }
 

@@ -133,6 +133,11 @@ impl Engine {
         self.accounts.account_views()
     }
 
+    /// Returns views of those of the given accounts that exist.
+    pub fn selected_account_views(&self, ids: &[u32]) -> Vec<AccountView> {
+        ids.iter().filter_map(|&id| self.accounts.account_view(id)).collect()
+    }
+
     /// Returns up to `limit` imported requests that await a response in `account`.
     pub fn pending_requests(&self, account: u32, limit: usize) -> Vec<PendingRequestView> {
         self.services.pending_requests(account, limit)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from services.router.connections.counts import ConnectionCounts
 from services.router.leafnodes.registry import LeafPeer, LeafRegistry, leaf_prefix
 
 
@@ -25,7 +26,7 @@ def peer(cid: int, **overrides: Any) -> LeafPeer:
 
 
 def test_same_server_and_accounts_is_duplicate() -> None:
-    registry = LeafRegistry()
+    registry = LeafRegistry(ConnectionCounts())
     registry.add(peer(1))
     assert registry.find_duplicate(peer(2)) == peer(1)
     for other in ({"name": "m"}, {"cluster": "L"}, {"account": "B"}, {"remote_account": "S"}, {"remote_account": ""}):
@@ -33,14 +34,14 @@ def test_same_server_and_accounts_is_duplicate() -> None:
 
 
 def test_removed_connection_is_not_duplicate() -> None:
-    registry = LeafRegistry()
+    registry = LeafRegistry(ConnectionCounts())
     registry.add(peer(1))
     assert registry.remove(1) == peer(1) and registry.remove(1) is None
     assert registry.find_duplicate(peer(2)) is None and len(registry) == 0
 
 
 def test_connections_are_counted_by_account_and_cluster() -> None:
-    registry = LeafRegistry()
+    registry = LeafRegistry(ConnectionCounts())
     for cid, overrides in enumerate(({}, {"account": "B"}, {"cluster": ""})):
         registry.add(peer(cid, **overrides))
     assert [registry.count(name) for name in ("A", "B", "C")] == [2, 1, 0]

@@ -1,0 +1,8 @@
+"""Connection and leafnode limits of accounts, across routers and servers (ADR-0036).
+
+- `remote_servers`: what other servers have reported, and when to ask them again.
+- `tracker`: exchanges those reports in the system account.
+- `surplus`: selects the connections to close in an account that is over a limit.
+- `enforcer`: finds such accounts and closes the connections.
+- `service`: connects these parts and the sibling routers.
+"""

@@ -1,0 +1,94 @@
+"""The router's own subscriptions and requests to other servers in the system account."""
+
+from __future__ import annotations
+
+import itertools
+import math
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+import msgspec
+import trio
+
+from services.router.system.client import SystemClient
+from services.shared.engine.events import Delivery
+from services.shared.telemetry.log import Logger
+
+FIRST_TAG: Final = 1 << 14
+
+T = TypeVar("T")
+
+
+class PeerRequests:
+    """Sends requests in `account` and dispatches what arrives for them. `inbox` is a prefix unique to this router."""
+
+    def __init__(self, system_client: SystemClient, *, account: int, server_id: str, inbox: str, log: Logger) -> None:
+        self._system_client = system_client
+        self._account = account
+        self._inbox = inbox
+        self._log = log
+        self._handlers: dict[int, Callable[[Delivery], None]] = {}
+        self._request_ids = itertools.count()
+        self._waiting: dict[bytes, trio.MemorySendChannel[bytes]] = {}
+        self._has_response_inbox = False
+        self.server_id: Final = server_id
+
+    def serve(self, subject: str, handler: Callable[[Delivery], None]) -> None:
+        """Pass the messages on `subject` to `handler`."""
+        tag = FIRST_TAG + len(self._handlers)
+        self._handlers[tag] = handler
+        self._system_client.subscribe(account=self._account, subject=subject, tag=tag)
+
+    def subscribe(self, subject: str, handler: Callable[[bytes], None]) -> None:
+        """Pass the payloads on `subject` to `handler`, in order with all other messages."""
+        self.serve(subject, lambda event: handler(event.payload))
+
+    def open_inbox(self, handler: Callable[[bytes], None]) -> str:
+        """Return a new reply subject whose responses go to `handler`."""
+        subject = f"{self._inbox}.{len(self._handlers)}"
+        self.subscribe(subject, handler)
+        return subject
+
+    def on_message(self, event: Delivery) -> bool:
+        """Dispatch a delivery. Return False if it belongs to another component."""
+        if (handler := self._handlers.get(event.tag)) is not None:
+            handler(event)
+        return handler is not None
+
+    def send(self, subject: str, body: bytes, *, reply: str) -> None:
+        self._system_client.publish(account=self._account, subject=subject.encode(), reply=reply.encode(), body=body)
+
+    def respond(self, request: Delivery, body: bytes) -> None:
+        self._system_client.publish(account=self._account, subject=request.reply, body=body)
+
+    async def gather(
+        self, subject: str, body: bytes, *, timeout_s: float, is_last: Callable[[bytes], bool]
+    ) -> list[bytes]:
+        """Send a request and return its responses, up to the one that `is_last` or the timeout."""
+        if not self._has_response_inbox:
+            self._has_response_inbox = True
+            self.serve(f"{self._inbox}.R.*", self._on_response)
+        reply, responses = f"{self._inbox}.R.{next(self._request_ids)}", list[bytes]()
+        self._waiting[reply.encode()], receiver = trio.open_memory_channel[bytes](math.inf)
+        self.send(subject, body, reply=reply)
+        try:
+            with trio.move_on_after(timeout_s):
+                async for response in receiver:
+                    responses.append(response)
+                    if is_last(response):
+                        break
+        finally:
+            del self._waiting[reply.encode()]
+        return responses
+
+    def _on_response(self, event: Delivery) -> None:
+        if event.payload and (sender := self._waiting.get(event.subject)) is not None:
+            sender.send_nowait(event.payload)
+
+    def decode(self, payload: bytes, message_type: type[T]) -> T | None:
+        """Decode another server's message, or return None if it is malformed. Any system user can send one."""
+        try:
+            return msgspec.json.decode(payload, type=message_type)
+        except (ValueError, RecursionError) as error:
+            self._log.debug(f"Ignoring a malformed system message: {error}")
+            return None
