@@ -11,7 +11,7 @@ from typing import Any
 from nacl.public import Box, PrivateKey, PublicKey
 from nacl.signing import VerifyKey
 
-from tests.kit.jwts import Issuer
+from tests.kit.jwts import UNLIMITED_USER, Issuer, account_jwt, operator_jwt, resolver_preload_config, user_jwt
 from tests.kit.raw_client import Message, RawClient
 
 AUTH_SUBJECT = "$SYS.REQ.USER.AUTH"
@@ -139,8 +139,59 @@ class CalloutService:
         return client
 
 
+async def next_error(watcher: RawClient, client: RawClient) -> dict[str, Any]:
+    """Return the auth error event for `client`."""
+    while (event := (await watcher.expect_message()).json())["client"]["id"] != client.info["client_id"]:
+        pass
+    return dict(event)
+
+
 async def user_info(client: RawClient) -> dict[str, Any]:
     """Return the server's view of the client's user and account."""
     await client.send(b"SUB info 77\r\nUNSUB 77 1\r\nPUB $SYS.REQ.USER.INFO info 0\r\n\r\n")
     data: dict[str, Any] = (await client.expect_message()).json()["data"]
     return data
+
+
+class OperatorCallout:
+    """An operator whose account AUTH delegates logins to a service, which may place users in APP.
+
+    AUTH and APP each have a plain signing key, and APP has a scoped one.
+    """
+
+    def __init__(self, *, sealed: bool = False, any_account: bool = False) -> None:
+        self.operator = Issuer("operator")
+        self.system, self.auth, self.app, self.other = (Issuer("account") for _ in range(4))
+        self.auth_key, self.app_key, self.scoped_key = (Issuer("account") for _ in range(3))
+        self.service_user = Issuer("user")
+        self.sentinel = user_jwt(Issuer("user"), self.auth, bearer_token=True, tags=["t"], members={"name": "sentinel"})
+        authorization = {
+            "auth_users": [self.service_user.public],
+            "allowed_accounts": ["*" if any_account else self.app.public],
+            "xkey": XKEY.public if sealed else "",
+        }
+        self.accounts = {
+            self.system: account_jwt(self.system, self.operator, name="SYS"),
+            self.auth: account_jwt(
+                self.auth, self.operator, authorization=authorization, signing_keys=[self.auth_key.public]
+            ),
+            self.app: self.app_jwt(),
+            self.other: account_jwt(self.other, self.operator),
+        }
+
+    def app_jwt(self, **claims: Any) -> str:
+        template = {"pub": {"allow": ["own.{{name()}}"]}, "sub": {}, **UNLIMITED_USER}
+        keys = [self.app_key.public, {"kind": "user_scope", "key": self.scoped_key.public, "template": template}]
+        return account_jwt(self.app, self.operator, **{"name": "APP", "signing_keys": keys, **claims})
+
+    def config(self, *, resolver: str = "MEMORY", preload: bool = True) -> str:
+        """Return a configuration that preloads every account, or only the system account."""
+        accounts = self.accounts if preload else {self.system: self.accounts[self.system]}
+        trusted = operator_jwt(self.operator, system_account=self.system.public)
+        preloads = resolver_preload_config(accounts)
+        return f'operator: "{trusted}"\nresolver: {resolver}\nauthorization {{ timeout: 30 }}\n{preloads}'
+
+    async def connect(self, client: RawClient, account: Issuer) -> RawClient:
+        """Log in to `account` as the user that bypasses the callout."""
+        jwt, signature = user_jwt(self.service_user, account), self.service_user.sign(client.info["nonce"])
+        return await client.connect(jwt=jwt, sig=signature, headers=True)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from msgspec import Struct
 from msgspec.structs import replace
 
+from services.router.auth.callout.subjects import REQUEST_SUBJECT
 from services.router.auth.connect_options import ConnectOptions
 from services.router.auth.directory import Account, ConnectionType, ListenerKind, User
 from services.shared.identity.permissions import UNLIMITED, Permissions, SubjectPermission
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from services.router.auth.jwt_validation import JwtCredentials
 
 REDACTED: Final = "[REDACTED]"
-CALLOUT_SUBJECT: Final = "$SYS.REQ.USER.AUTH"
 
 
 class UserIdentity(Struct, frozen=True, kw_only=True):
@@ -107,7 +107,7 @@ class Authorized(Struct, frozen=True, kw_only=True):
             return granted
         granted = granted or Permissions()
         publish = granted.publish or SubjectPermission()
-        return replace(granted, publish=replace(publish, deny=(*publish.deny, CALLOUT_SUBJECT)))
+        return replace(granted, publish=replace(publish, deny=(*publish.deny, REQUEST_SUBJECT)))
 
 
 class Rejected(Struct, frozen=True, kw_only=True):

@@ -15,7 +15,8 @@ import trio
 from msgspec.structs import replace
 
 from services.router.auth.account_lookup import AccountLookup
-from services.router.auth.result import CALLOUT_SUBJECT, Authorized, Delegate, Rejected
+from services.router.auth.callout.subjects import INBOX_PREFIX, REQUEST_SUBJECT
+from services.router.auth.result import Authorized, Delegate, Rejected
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.live_config import LiveConfig
 from services.shared.engine.events import Delivery
@@ -103,7 +104,7 @@ class CalloutRequests:
         inbox = f"{self._inbox(account)}.{os.urandom(_TOKEN_BYTES).hex()}".encode()
         self._waiting[account, inbox], replies = trio.open_memory_channel[bytes](1)
         # Not through SystemClient, whose trace would log the credentials.
-        self._engine.publish([(account, CALLOUT_SUBJECT.encode(), inbox, len(headers), headers + body)])
+        self._engine.publish([(account, REQUEST_SUBJECT.encode(), inbox, len(headers), headers + body)])
         try:
             with trio.move_on_after(request.login.timeout_ns / 1e9):
                 return await replies.receive()
@@ -137,6 +138,6 @@ class CalloutRequests:
     def _inbox(self, account: int) -> str:
         """Return the prefix of this router's reply subjects in an account, subscribing on first use."""
         if account not in self._inboxes:
-            prefix = self._inboxes[account] = f"$SYS._INBOX.{os.urandom(_TOKEN_BYTES).hex()}"
+            prefix = self._inboxes[account] = INBOX_PREFIX + os.urandom(_TOKEN_BYTES).hex()
             self._engine.subscribe(account=account, subject=f"{prefix}.*".encode(), tag=CALLOUT_TAGS + account)
         return self._inboxes[account]

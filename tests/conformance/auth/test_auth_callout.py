@@ -6,7 +6,6 @@ import signal
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import bcrypt
 import pytest
@@ -23,6 +22,7 @@ from tests.kit.auth_callout import (
     CalloutService,
     CurveKey,
     callout_config,
+    next_error,
     user_info,
 )
 from tests.kit.certificates import CertificateAuthority
@@ -47,13 +47,6 @@ async def watch_errors(server: Server, login: Dial) -> RawClient:
     watcher: RawClient = await login(server, **SERVICE_LOGIN)
     await watcher.subscribe(AUTH_ERROR_SUBJECT)
     return watcher
-
-
-async def next_error(watcher: RawClient, client: RawClient) -> dict[str, Any]:
-    """Return the auth error event for `client`."""
-    while (event := (await watcher.expect_message()).json())["client"]["id"] != client.info["client_id"]:
-        pass
-    return dict(event)
 
 
 async def test_request_describes_the_login(shared_server: StartServer, dial: Dial, login: Dial) -> None:

@@ -1,6 +1,6 @@
 //! Propagates interest changes to routes, gateways and leafnodes.
 
-use crate::cluster::{propagates_to_exporters, InterestOwner, InterestRef, InterestSource};
+use crate::cluster::{is_callout_inbox, propagates_to_exporters, InterestOwner, InterestRef, InterestSource};
 use crate::connections::Sub;
 use crate::engine::Engine;
 use crate::protocol::ConnKind;
@@ -12,7 +12,7 @@ impl Engine {
         let Some(conn) = self.conns.get(slot) else { return };
         let (account_id, subject, queue) = interest;
         let owner = InterestOwner { slot, kind: conn.kind, cluster: origin.unwrap_or(conn.cluster()) };
-        let advertised = self.conns.settings().routes && self.is_advertised(slot, account_id);
+        let advertised = self.conns.settings().routes && self.is_advertised(slot, account_id, subject);
         let source = InterestSource::from_owner(owner);
         if advertised {
             self.count_interest(source, interest, delta);
@@ -37,7 +37,7 @@ impl Engine {
         let account_subs =
             self.subs.iter().map(|(_, sub)| sub).filter(|sub| sub.account == account_id && !sub.draining);
         let advertised = account_subs.filter(|sub| {
-            self.is_advertised(sub.conn, account_id)
+            self.is_advertised(sub.conn, account_id, &sub.subject)
                 && self.conns.get(sub.conn).is_some_and(|conn| propagates_to_exporters(conn.kind))
         });
         let source =
@@ -64,7 +64,7 @@ impl Engine {
         }
     }
 
-    fn is_advertised(&self, slot: u32, account: u32) -> bool {
+    fn is_advertised(&self, slot: u32, account: u32, subject: &[u8]) -> bool {
         match self.conns.get(slot).map(|conn| conn.kind) {
             Some(
                 ConnKind::Client
@@ -75,7 +75,9 @@ impl Engine {
                 | ConnKind::LeafSpoke,
             ) => true,
             Some(ConnKind::LeafHub | ConnKind::Route) => self.conns.settings().siblings,
-            Some(ConnKind::Internal) => self.accounts.get(account).is_some_and(|account| account.system),
+            Some(ConnKind::Internal) => {
+                is_callout_inbox(subject) || self.accounts.get(account).is_some_and(|account| account.system)
+            }
             _ => false,
         }
     }

@@ -2,6 +2,7 @@
 
 use crate::accounts::Accounts;
 use crate::cluster::gateways::Gateways;
+use crate::cluster::is_callout_inbox;
 use crate::cluster::routes::Routes;
 use crate::connections::{Connections, Subscriptions};
 use crate::protocol::{ConnKind, GatewayReply, Message, GATEWAY_REPLY_PREFIX, RECENT_NS, REPLY_AT, SERVER_AT};
@@ -31,6 +32,8 @@ impl Gateways {
         let mut recent = message.reply.starts_with(b"_R_.");
         // The inbox of a mirror or source is also always treated as recent.
         recent |= message.from_kind == ConnKind::JetStream && !message.is_stream_output;
+        // So is the inbox of an auth callout, which the first request creates.
+        recent |= message.from_kind == ConnKind::Internal && is_callout_inbox(message.reply);
         recent |= is_stream_request(message.subject);
         if !recent && account.newest_sub_ns > since_ns {
             account.sublist.for_each_match(message.reply, |found| {

@@ -10,6 +10,7 @@
 
 use crate::accounts::Accounts;
 use crate::cluster::interest::{interest_key, propagates_to_exporters, split_interest, InterestOwner, InterestRef};
+use crate::cluster::is_callout_inbox;
 use crate::cluster::leafnodes::{Leafnodes, LOOP_PREFIX};
 use crate::collections::hash::{seeded_state, BytesMap, Rng};
 use crate::connections::{Conn, Connections, Subscriptions};
@@ -169,7 +170,7 @@ fn should_advertise(conn: &Conn, slot: u32, owner: InterestOwner, system: bool, 
         _ if owner.slot == slot => false,
         (_, ConnKind::Client | ConnKind::Link | ConnKind::JetStream | ConnKind::Sibling) => true,
         // Outside the system account, each server handles the requests of its own clients.
-        (_, ConnKind::Internal) => system,
+        (_, ConnKind::Internal) => system || is_callout_inbox(subject),
         (_, ConnKind::LeafSpoke) => true,
         (ConnKind::LeafSpoke, ConnKind::LeafHub | ConnKind::Route | ConnKind::GatewayOut) => true,
         _ => false,
