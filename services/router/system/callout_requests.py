@@ -43,6 +43,7 @@ class CalloutRequests:
         self._identity = identity
         self._engine = core.engine
         self._numbers = core.numbers
+        self._log = core.log
         self._config = config
         self._lookup = lookup
         self._inboxes: dict[int, str] = {}
@@ -131,7 +132,7 @@ class CalloutRequests:
             server=server,
             seed=identity.seed,
             user_nkey=request.user_nkey,
-            chain=client_chain(self._engine, context, options) if context.tls else (),
+            chain=client_chain(self._engine, context, options=options, log=self._log) if context.tls else (),
             now_ns=time.time_ns(),
         )
 

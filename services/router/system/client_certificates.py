@@ -1,33 +1,40 @@
-"""Fetch a connection's certificate chain for an auth callout request."""
+"""Fetch a connection's certificate chain for an auth callout request.
+
+A client may send certificates that the handshake never used. The service must not mistake those for issuers, so the
+TLS verifier builds the chain again.
+"""
 
 from __future__ import annotations
 
-import re
 import ssl
-from contextlib import suppress
 from functools import lru_cache
-from pathlib import Path
-from typing import Final
-
-from cryptography import x509
 
 from services.router.auth.authenticate import AuthContext
-from services.router.auth.callout.certificate_chains import verified_chain
 from services.router.auth.directory import ConnectionType
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.engine.forwarding import ForwardingEngine
+from services.shared.engine.tls import TlsError
+from services.shared.net.tls import build_tls_server
+from services.shared.telemetry.log import Logger
 
-_CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+_build_verifier = lru_cache(maxsize=4)(build_tls_server)
+"""The options include a digest of their files, so a reload reads renewed ones."""
 
 
-def client_chain(engine: ForwardingEngine, context: AuthContext, options: Options) -> tuple[str, ...]:
-    """Return the verified chain in PEM, or nothing if the listener does not ask for a certificate."""
+def client_chain(engine: ForwardingEngine, context: AuthContext, *, options: Options, log: Logger) -> tuple[str, ...]:
+    """Return the chain in PEM from the client's certificate to a root, or nothing if the listener asks for none."""
     tls = _listener_tls(context.connection_type, options)
     if tls is None or not (tls.verify or tls.verify_and_map):
         return ()
     presented = engine.views.peer_certificates([context.cid])[0]
-    return verified_chain(presented, roots=_load_roots(tls)) if presented else ()
+    try:
+        chain = _build_verifier(tls).verified_chain(presented)
+    except (ValueError, TlsError) as error:
+        # The files have changed since the listener loaded them. The handshake has verified the certificate itself.
+        log.warn(f"cid:{context.cid} - Auth callout request omits the issuers of the client certificate: {error}")
+        chain = presented[:1]
+    return tuple(map(ssl.DER_cert_to_PEM_cert, chain))
 
 
 def _listener_tls(connection_type: ConnectionType, options: Options) -> TlsOptions | None:
@@ -35,17 +42,3 @@ def _listener_tls(connection_type: ConnectionType, options: Options) -> TlsOptio
         return options.tls
     block = options.leafnodes if connection_type is ConnectionType.LEAFNODE else options.websocket
     return None if block is None else block.tls
-
-
-@lru_cache(maxsize=4)
-def _load_roots(tls: TlsOptions) -> tuple[x509.Certificate, ...]:
-    """Load the trusted certificates. `tls` includes a digest of the file, so a reload reads it again.
-
-    Without its root a chain is reported as the client's certificate alone, so read errors do not fail the login.
-    """
-    roots = []
-    with suppress(OSError):
-        for pem in _CERTIFICATE.findall(Path(tls.ca_file or ssl.get_default_verify_paths().cafile or "").read_bytes()):
-            with suppress(ValueError, x509.InvalidVersion):
-                roots.append(x509.load_pem_x509_certificate(pem))
-    return tuple(roots)

@@ -385,6 +385,20 @@ async def test_request_has_tls_details(
         await client.ping_pong()
 
 
+async def test_request_has_certificate_of_websocket_client(
+    server_kind: ServerKind, authority: CertificateAuthority, dial_websocket: Dial, login: Dial
+) -> None:
+    own, device = authority.issue_server(), authority.issue("browser", subject=(("CN", "browser"),))
+    files = f'cert_file: "{own.cert_file}", key_file: "{own.key_file}", ca_file: "{authority.ca_file}"'
+    websocket = f'websocket {{ listen: "127.0.0.1:-1", tls {{ {files}, verify: true, timeout: 10 }} }}'
+    async with running_server(server_kind, config=callout_config() + websocket) as server:
+        service = await start_service(server, login)
+        request = await service.start_login(await dial_websocket(server, tls=authority.client_context(device)))
+        await service.reply(request, b"")
+        chain = [device.cert_file.read_text(), authority.ca_file.read_text()]
+        assert request.nats["client_tls"]["verified_chains"] == [chain]
+
+
 async def test_reload_cannot_change_the_callout(server_kind: ServerKind) -> None:
     async with running_server(server_kind, config=callout_config()) as server:
         server.write_config(SEALED)

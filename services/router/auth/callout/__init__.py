@@ -1,7 +1,7 @@
 """Auth callout: let an external service decide a login (ADR-0037).
 
 - `delegation`: which logins the service decides in configuration mode.
-- `subjects`, `request`, `certificate_chains`: the signed request.
+- `subjects`, `request`: the signed request.
 - `response`: checks the reply and gives the final result.
 - `users`: the user that a reply grants, and its reauthorization after a reload.
 
