@@ -10,7 +10,7 @@ import trio
 
 from services.router.auth.account_lookup import AccountLookup
 from services.router.auth.deferred import DeferredAuth
-from services.router.auth.directory import ListenerKind
+from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.cluster.service import ClusterService
 from services.router.config.compiler import (
     enabled_cluster,
@@ -83,7 +83,7 @@ class Router:
         engine, handler, log = core.engine, core.connect_handler, core.log
 
         self._config = config = LiveConfig(plan, core)
-        self._lookup = AccountLookup(self._request_account, lambda: config.directory)
+        self._lookup = AccountLookup(self._request_account, self._directory_of)
         self._callouts = CalloutRequests(plan.identity, core, config, self._lookup)
         deferred_auth = DeferredAuth(nursery, self._lookup, self._callouts.decide, on_done=lambda: self._system.flush())
         self._cluster = ClusterService(plan, core, config, on_change=self._cluster_changed)
@@ -200,6 +200,7 @@ class Router:
             self._fail(str(error))
             return
         await self._cluster.wait_for_routes()
+        await self._system.wait_for_counts()
         is_first_start = self._channel is not None and plan.incarnation == 0
         if waits_for_jetstream(plan.options) and is_first_start and not plan.is_separate:
             with trio.move_on_after(JETSTREAM_STARTUP_TIMEOUT_S):
@@ -303,6 +304,9 @@ class Router:
             return
         if self._roles.resolver is None or not self._roles.resolver.handle_event(event):
             self._system.on_message(event)
+
+    def _directory_of(self, listener: ListenerKind) -> AuthDirectory:
+        return self._leafnodes.directory if listener is ListenerKind.LEAF else self._config.directory
 
     def _request_account(self, account: str) -> None:
         if self._roles.resolver is not None:

@@ -11,7 +11,7 @@ from typing import Final
 import trio
 
 from services.router.auth.authenticate import authenticate
-from services.router.auth.directory import AuthDirectory
+from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.auth.result import AuthResult, AwaitAccount
 
 LOOKUP_TIMEOUT_S: Final = 10.0
@@ -20,11 +20,13 @@ WAITING_MAX: Final = 10_000
 
 
 class AccountLookup:
-    """Pending account lookups. `request_lookup` calls the resolver; `directory` returns the loaded accounts."""
+    """Pending account lookups. `request_lookup` calls the resolver; `directory` returns a listener's accounts."""
 
     __slots__ = ("_directory", "_lookups", "_request_lookup", "_waiting")
 
-    def __init__(self, request_lookup: Callable[[str], None], directory: Callable[[], AuthDirectory]) -> None:
+    def __init__(
+        self, request_lookup: Callable[[str], None], directory: Callable[[ListenerKind], AuthDirectory]
+    ) -> None:
         self._request_lookup = request_lookup
         self._directory = directory
         self._lookups: dict[str, trio.Event] = {}
@@ -34,7 +36,9 @@ class AccountLookup:
         """Wait for the lookup to finish, then authenticate again."""
         await self.wait_for(pending.account)
         result = authenticate(
-            connect_options=pending.connect_options, context=pending.context, directory=self._directory()
+            connect_options=pending.connect_options,
+            context=pending.context,
+            directory=self._directory(pending.context.listener),
         )
         return result.on_failure if isinstance(result, AwaitAccount) else result
 

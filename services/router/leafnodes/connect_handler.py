@@ -21,6 +21,7 @@ from services.router.auth.result import (
     AuthResult,
     AwaitAccount,
     CheckPassword,
+    ConnectionLimits,
     Delegate,
     PendingAuth,
     Rejected,
@@ -99,7 +100,7 @@ class LeafConnectHandler:
     ) -> None:
         self.policy = policy
         self.server = server
-        self.registry = LeafRegistry()
+        self.registry = LeafRegistry(core.counts)
         self.cluster = cluster
         self._engine = core.engine
         self._numbers = core.numbers
@@ -133,6 +134,8 @@ class LeafConnectHandler:
         self._permission_cache.clear()
         for peer in self.registry:
             self._engine.set_timeouts(peer.cid, ping_interval_ns=policy.ping_interval_ns, overrides=policy.timeouts)
+            if peer.solicited and (account := policy.directory.accounts.get(peer.account)) is not None:
+                self._set_limits(peer.cid, effective_limits(account, policy.directory))
         for cid, authorized in tuple(self._authorized.items()):
             outcome = self._recheck(cid, authorized, before)
             if not isinstance(outcome, Close) and self._default_account_changed(cid, authorized):
@@ -141,18 +144,29 @@ class LeafConnectHandler:
                 case Keep():
                     pass
                 case ReplacePermissions(authorized=new):
-                    # Permissions are only exchanged during the handshake, so a change requires a reconnect.
-                    if (new.permissions, new.limits) != (authorized.permissions, authorized.limits):
-                        self._disconnect(
-                            cid,
-                            CloseReason.AUTHENTICATION_EXPIRED,
-                            None,
-                            "Permissions or limits changed, closing leafnode connection",
-                        )
+                    self._reauthorize(cid, before=authorized, after=new)
                 case Close(err_text=text, close_reason=reason, log_text=log_text):
                     self._disconnect(cid, reason, text, log_text)
                 case _:
                     assert_never(outcome)
+
+    def _reauthorize(self, cid: int, *, before: Authorized, after: Authorized) -> None:
+        if after.permissions != before.permissions:
+            # Permissions are only exchanged during the handshake, so a change requires a reconnect.
+            text = "Permissions changed, closing leafnode connection"
+            self._disconnect(cid, CloseReason.AUTHENTICATION_EXPIRED, None, text)
+            return
+        self._authorized[cid] = after
+        self._set_limits(cid, after.limits)
+        if self._expiries is not None:
+            self._expiries.schedule(cid, after)
+
+    def _set_limits(self, cid: int, limits: ConnectionLimits) -> None:
+        self._engine.set_limits(
+            cid,
+            payload_max=payload_limit(limits.max_payload_bytes),
+            subs_max=subscription_limit(limits.max_subscriptions),
+        )
 
     def _recheck(self, cid: int, authorized: Authorized, before: AuthDirectory) -> RecheckResult:
         """Reauthorize a connected leafnode against the new directory."""
@@ -274,9 +288,12 @@ class LeafConnectHandler:
         return True
 
     def register_solicited(self, peer: LeafPeer) -> LeafFailed | None:
-        """Register a connection to a hub, or return a failure if it would form a loop."""
+        """Register a connection to a hub, or return a failure if it would form a loop or exceed a limit."""
         if self.registry.reaches_cluster(peer.cluster, peer.account):
             return LeafFailed(text=format_loop_error(peer.account), err=format_loop_error(peer.account))
+        if 0 <= self.directory.accounts[peer.account].max_leafnodes <= self.registry.count(peer.account):
+            text = errors.MAXIMUM_ACCOUNT_ACTIVE_CONNECTIONS_EXCEEDED
+            return LeafFailed(text=text, err=text)
         self.registry.add(peer)
         return None
 

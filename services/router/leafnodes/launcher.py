@@ -46,6 +46,12 @@ class LeafnodeLauncher:
         self._on_started = on_started
         self._service: LeafnodeService | None = None
 
+    @property
+    def directory(self) -> AuthDirectory:
+        """The users and accounts available to leafnodes."""
+        assert self._service is not None, "a leafnode has connected, so the service is running"
+        return self._service.connect_handler.directory
+
     def peers(self) -> Sequence[LeafPeer]:
         """Return the established leafnode connections."""
         return () if self._service is None else tuple(self._service.registry)
