@@ -9,6 +9,7 @@ from typing import Protocol
 
 import trio
 
+from services.router.auth.callout.subjects import is_callout_message
 from services.router.connections.closed_ring import ClosedConnection
 from services.router.connections.log_messages import format_violation, log_closed
 from services.router.connections.metadata import (
@@ -240,7 +241,7 @@ class EventDispatcher:
     def _trace(self, event: ProtocolTrace) -> None:
         prefix = self._prefix(event.cid)
         self._log.trace(f"{prefix} - {event.arrow} [{event.line.decode(errors='replace')}]")
-        if event.payload:
+        if event.payload and not is_callout_message(event.line):
             self._log.trace(f"{prefix} - {event.arrow} {format_payload(event.payload)}")
 
     def _prefix(self, cid: int) -> str:

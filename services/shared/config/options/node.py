@@ -173,3 +173,5 @@ class Options(Struct, frozen=True, kw_only=True):
 
     config_file: str = ""
     config_digest: str = ""
+
+    __repr__ = repr_without("default_sentinel")
