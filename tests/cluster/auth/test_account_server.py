@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import signal
 import ssl
+import subprocess
+import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -22,7 +24,7 @@ from tests.kit.eventually import eventually
 from tests.kit.jetstream import JetStreamClient
 from tests.kit.jwts import Issuer, account_jwt, full_resolver_config
 from tests.kit.ports import free_ports
-from tests.kit.servers import Server, ServerKind, expect_start_failure, running_server, start_server
+from tests.kit.servers import REPOSITORY, Server, ServerKind, expect_start_failure, running_server, start_server
 
 OURS = ServerKind.NATSFLEET
 RESOLVER = full_resolver_config(OPERATOR, SYSTEM, more='allow_delete: true, interval: "1h"')
@@ -265,3 +267,9 @@ async def test_tls_and_reload(authority: CertificateAuthority) -> None:
 def test_full_resolver_is_required(resolver: str) -> None:
     code, log = expect_start_failure(OURS, config=config().replace(RESOLVER, resolver))
     assert code == 1 and "fleet account_server needs an operator and a resolver of type full" in log
+
+
+def test_resolver_imports_no_web_server_by_default() -> None:
+    program = "import sys, services.resolver.app; print(*sys.modules)"
+    modules = subprocess.run([sys.executable, "-c", program], cwd=REPOSITORY, check=True, capture_output=True).stdout
+    assert {b"trio", b"starlette", b"uvicorn"} & set(modules.split()) == {b"trio"}
