@@ -215,5 +215,6 @@ def _signing_keys(keys: list[Any]) -> Iterator[SigningKey]:
             raise ClaimsError(f"unknown signing key scope {json.dumps(kind)}")
         if not isinstance(key, str) or not is_public(key, KeyKind.ACCOUNT):
             raise ClaimsError(f"{json.dumps(key)} is not a valid account signing key")
-        template = json.dumps(get_claim(scope, "template", dict), sort_keys=True) if scope is entry else ""
-        yield SigningKey(key=key, template=template)
+        # A changed template closes its users, so omitting a default limit must not count as a change.
+        template = dict.fromkeys(("subs", "data", "payload"), -1) | get_claim(scope, "template", dict)
+        yield SigningKey(key=key, template=json.dumps(template, sort_keys=True) if scope is entry else "")
