@@ -165,7 +165,7 @@ def decode_raw_url(text: str) -> bytes | None:
 
 def _key_pair(seed: str) -> _KeyPair:
     # Imported lazily because it loads libsodium.
-    import nkeys  # type: ignore[import-untyped]
+    import nkeys
 
     pair: _KeyPair = nkeys.from_seed(seed.encode())
     return pair
