@@ -189,6 +189,9 @@ fn write_certificate(f: &mut fmt::Formatter<'_>, reason: &CertificateError) -> f
     match reason {
         CertificateError::UnknownIssuer => f.write_str("x509: certificate signed by unknown authority"),
         CertificateError::BadSignature => f.write_str("the handshake is not signed with the certificate's key"),
+        CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => f.write_str(
+            "the handshake's signature algorithm does not fit the certificate's key, or its curve is not named",
+        ),
         CertificateError::BadEncoding => f.write_str("x509: malformed certificate"),
         CertificateError::Expired => f.write_str("x509: certificate has expired or is not yet valid"),
         CertificateError::InvalidPurpose => f.write_str("x509: certificate specifies an incompatible key usage"),

@@ -95,6 +95,8 @@ fn verify_with_root<'a>(
 ) -> Result<Vec<&'a Certificate>, CertificateError> {
     let now_s = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
     let intermediates = if leaf.der() == root.der() { &[] } else { intermediates };
+    // AWS-LC would report MD5 as a bad signature.
+    check_signature_hash(leaf, root)?;
     let chain = match leaf.verify(intermediates, root, now_s) {
         Err(VerifyError::LooksSelfSigned) if root.is_ca() => {
             verify_namesake(leaf, root, purpose, now)?;
@@ -113,11 +115,17 @@ fn verify_with_root<'a>(
         if !link.allows(purpose) {
             return Err(CertificateError::InvalidPurpose);
         }
-        if let Some(hash) = link.broken_signature_hash().filter(|_| link.der() != root.der()) {
-            return Err(rejection(format!("a certificate is signed with {hash}, which is too weak: use SHA-256")));
-        }
+        check_signature_hash(link, root)?;
     }
     Ok(chain)
+}
+
+/// Rejects a weak hash, except in the signature on the root, which nothing relies on.
+fn check_signature_hash(link: &Certificate, root: &Certificate) -> Result<(), CertificateError> {
+    match link.broken_signature_hash().filter(|_| link.der() != root.der()) {
+        Some(hash) => Err(rejection(format!("a certificate is signed with {hash}, which is too weak: use SHA-256"))),
+        None => Ok(()),
+    }
 }
 
 /// Verifies with webpki a leaf that has the same subject as its issuer, which AWS-LC takes for a self-signed one.

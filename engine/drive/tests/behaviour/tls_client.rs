@@ -97,6 +97,24 @@ fn certificate_must_match_host() {
 }
 
 #[test]
+fn wildcard_stands_for_one_whole_label() {
+    let authority = Authority::new();
+    for (pattern, host, is_valid) in [
+        ("*.nats", "nats-0.nats", true),
+        ("*.nats.example", "N_1.Nats.Example.", true),
+        ("*.nats", "nats", false),
+        ("*.nats", "a.b.nats", false),
+        ("n*.nats.example", "n1.nats.example", false),
+        ("*", "localhost", false),
+        ("*.0.0.1", "127.0.0.1", false),
+    ] {
+        let server = TlsServerSpec { certificates: vec![authority.server(pattern)], ..TlsServerSpec::default() };
+        let (_, _, client_result) = run_handshake(&server, &client_spec(&authority), host);
+        assert_eq!(client_result.is_ok(), is_valid, "{pattern} for {host}");
+    }
+}
+
+#[test]
 fn untrusted_server_is_rejected_unless_insecure() {
     let (authority, untrusted) = (Authority::new(), Authority::new());
     let client = client_spec(&authority);

@@ -8,6 +8,8 @@ use natsfleet_drive::tls::{CertificatePair, Roots, TlsError, TlsServer, TlsServe
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use rustls::client::ClientConnection;
 use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConnectionTrafficSecrets, RootCertStore};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -84,9 +86,12 @@ impl ClientSpec {
             .with_root_certificates(roots);
         let mut config = match &self.identity {
             None => builder.with_no_client_auth(),
-            Some(pair) => builder
-                .with_client_auth_cert(vec![leaf_of(pair)], PrivateKeyDer::try_from(pair.key.clone()).unwrap())
-                .unwrap(),
+            Some(pair) => {
+                // `with_client_auth_cert` would refuse a key that does not match.
+                let key = any_supported_type(&PrivateKeyDer::try_from(pair.key.clone()).unwrap()).unwrap();
+                let certified = SingleCertAndKey::from(CertifiedKey::new(vec![leaf_of(pair)], key));
+                builder.with_client_cert_resolver(Arc::new(certified))
+            }
         };
         config.enable_secret_extraction = true;
         Arc::new(config)

@@ -220,6 +220,18 @@ fn curves_restrict_key_exchange() {
 }
 
 #[test]
+fn client_must_hold_the_key_of_its_certificate() {
+    let authority = Authority::new();
+    let spec = TlsServerSpec { verify: true, roots: authority.roots(), ..authority.spec() };
+    let borrowed = Pair { key: authority.client("mallory").key, ..authority.client("alice") };
+    for client in both_versions() {
+        let error =
+            connected(&authority, &spec, &ClientSpec { identity: Some(borrowed.clone()), ..client }).unwrap_err();
+        assert!(error.to_string().ends_with("the handshake is not signed with the certificate's key"), "{error}");
+    }
+}
+
+#[test]
 fn first_matching_certificate_is_selected() {
     let authority = Authority::new();
     let ed25519 = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
