@@ -45,12 +45,18 @@ def build_client_context(options: TlsOptions) -> ssl.SSLContext:
     if options.insecure:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         return context
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     context.hostname_checks_common_name = False
+    verify_peers(context, options)
+    return context
+
+
+def verify_peers(context: ssl.SSLContext, options: TlsOptions) -> None:
+    """Require a certificate that chains to `ca_file` or the system's roots. Raise ValueError for an unusable file."""
+    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     for root in load_roots(options):
         with suppress(ssl.SSLError):  # As on the other ports, a malformed root is skipped.
             context.load_verify_locations(cadata=root)
-    return context
 
 
 def describe_http_error(error: BaseException) -> str:
