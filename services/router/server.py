@@ -22,6 +22,7 @@ from services.router.leafnodes.launcher import LeafnodeLauncher
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.lame_duck import evict_clients
 from services.router.lifecycle.live_config import LiveConfig
+from services.router.lifecycle.pinned_certificates import close_unpinned
 from services.router.lifecycle.shutdown import close_clients
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
@@ -95,7 +96,7 @@ class Router:
             defer_auth=deferred_auth.start,
             on_started=self._attach_leafnodes,
         )
-        topology = Topology(
+        self._topology = topology = Topology(
             peers=self._cluster.peers,
             leafnodes=self._leafnodes.peers,
             clusters=self._cluster.remote_clusters,
@@ -255,11 +256,13 @@ class Router:
         except ValueError as error:
             self._core.log.error(f"Failed to apply the new configuration: {error}")
             return
+        previous = self._config.options
         self._config.apply(options, config)
         self._ocsp.apply(ocsp)
         self._cluster.reload(layers)
         self._listeners.apply(handshakers)
         self._leafnodes.apply(leaf_config)
+        close_unpinned(self._core, self._topology, old=previous, new=options)
         self._system.reload(options, loaded_ns=loaded_ns)
 
     def _enter_lame_duck(self) -> None:
