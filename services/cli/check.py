@@ -37,6 +37,8 @@ def _check_http_tls(options: Options) -> None:
     try:
         if options.https_port and options.tls is not None:
             build_tls_context(options.tls)
+        if options.fleet.account_server is not None and options.fleet.account_server.tls is not None:
+            build_tls_context(options.fleet.account_server.tls)
         if options.operators.url and options.operators.url_tls is not None:
             build_client_context(options.operators.url_tls)
     except (OSError, ValueError) as error:

@@ -12,6 +12,7 @@ from services.router.config.compiler import (
 )
 from services.router.leafnodes.setup import compile_leafnode_config
 from services.router.listeners.config import compile_listener_config
+from services.router.ocsp.settings import compile_ocsp
 from services.shared.cluster.routes.engine_transport import build_route_layers
 from services.shared.process.role_plan import WEBSOCKET_LISTENER, RolePlan
 
@@ -37,3 +38,4 @@ def check_plan(plan: RolePlan) -> None:
         build_gateway_identity(options, gateway, identity=plan.identity, ports=plan.ports)
     if options.leafnodes is not None:
         compile_leafnode_config(plan, options, config.directory)
+    compile_ocsp(options)

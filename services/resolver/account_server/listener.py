@@ -12,7 +12,7 @@ from services.resolver.account_server.accounts import AccountService
 from services.resolver.account_server.site import Site
 from services.resolver.account_server.trio_calls import TrioCalls
 from services.shared.config.options.account_server import AccountServerOptions
-from services.shared.net.https import build_tls_context
+from services.shared.net.https import build_tls_context, verify_peers
 from services.shared.net.tls_files import load_roots
 from services.shared.net.web_server import WebServer, build_uvicorn_config
 
@@ -50,7 +50,5 @@ def _build_context(options: AccountServerOptions) -> ssl.SSLContext | None:
         return None
     context = build_tls_context(options.tls)
     if options.tls.verify:
-        context.verify_mode = ssl.CERT_REQUIRED
-        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        context.load_verify_locations(cadata=b"".join(load_roots(options.tls)))
+        verify_peers(context, options.tls)
     return context
