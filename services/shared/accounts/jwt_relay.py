@@ -20,7 +20,7 @@ from services.shared.process.control import ApplyJwts, ControlChannel, ReloadOut
 from services.shared.process.role_plan import RolePlan
 from services.shared.wire import internal_subjects as subjects
 
-_UPDATE_TAG: Final = 1 << 14
+_UPDATE_TAG: Final = 1 << 13
 _UP_TAG: Final = _UPDATE_TAG + 1
 _DONE_TAG: Final = _UPDATE_TAG + 2
 
