@@ -57,6 +57,7 @@ from services.shared.process.role_plan import (
 if TYPE_CHECKING:
     from services.router.leafnodes.service import LeafnodeService
     from services.router.listeners.client_listeners import Handshakers
+    from services.shared.config.reload.account_changes import AccountChanges
     from services.shared.engine.events import Delivery
 
 JETSTREAM_STARTUP_TIMEOUT_S = 10.0
@@ -226,7 +227,10 @@ class Router:
             case LameDuck():
                 self._enter_lame_duck()
             case Reload():
-                self.reload(command.options, loaded_ns=command.loaded_at_ns)
+                if command.changes is None or self._cluster.pins_any(command.changes.names):
+                    self.reload(command.options, loaded_ns=command.loaded_at_ns)
+                else:
+                    self._change_accounts(command.changes, loaded_ns=command.loaded_at_ns)
                 file_read_ns = None if command.only_accounts else command.loaded_at_ns
                 self._roles.on_reload(self._config.options, file_read_ns=file_read_ns)
                 self._send(ReloadAck(loaded_at_ns=command.loaded_at_ns))
@@ -264,6 +268,17 @@ class Router:
         self._leafnodes.apply(leaf_config)
         close_unpinned(self._core, self._topology, old=previous, new=options)
         self._system.reload(options, loaded_ns=loaded_ns)
+
+    def _change_accounts(self, changes: AccountChanges, *, loaded_ns: int) -> None:
+        """Apply an update from the resolver without visiting the other accounts."""
+        try:
+            self._config.change_accounts(changes)
+        except ValueError as error:
+            self._core.log.error(f"Failed to apply the changed accounts: {error}")
+            return
+        self._cluster.change_accounts(changes.names)
+        self._leafnodes.change_accounts(changes.names, self._config.directory)
+        self._system.change_accounts(changes.names, self._config.options, loaded_ns=loaded_ns)
 
     def _enter_lame_duck(self) -> None:
         self._system.events.lame_duck()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -165,6 +165,22 @@ class ClusterService:
                 local, pools, RouteSettings(options=cluster, layers=layers.routes, reporting=_error_reporting(options))
             )
         register_accounts(self._engine, pools, directory.accounts, directory.system_account, self._numbers)
+
+    def pins_any(self, names: Collection[str]) -> bool:
+        """Return whether the cluster block gives one of these accounts a dedicated route."""
+        cluster = enabled_cluster(self._config.options)
+        return cluster is not None and any(name in names for name in cluster.accounts)
+
+    def change_accounts(self, names: Collection[str]) -> None:
+        """Register changed accounts. Those that `pins_any` reports need `reload` instead."""
+        from services.shared.cluster.routes.engine_transport import build_pool_config, register_accounts
+
+        accounts, system = self._config.directory.accounts, self._config.directory.system_account
+        if self._routes is None:
+            pools = build_pool_config(None, (), system)
+        else:
+            pools = self._routes.mesh.set_accounts(accounts)
+        register_accounts(self._engine, pools, (name for name in names if name in accounts), system, self._numbers)
 
     def enter_lame_duck(self) -> None:
         """Tell route peers to stop advertising this server."""

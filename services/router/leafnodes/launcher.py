@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from services.router.connections.connect_handler import DeferAuth
 from services.router.lifecycle.core import RouterCore
@@ -45,6 +46,7 @@ class LeafnodeLauncher:
         self._defer_auth = defer_auth
         self._on_started = on_started
         self._service: LeafnodeService | None = None
+        self._config: LeafnodeConfig | None = None
 
     @property
     def directory(self) -> AuthDirectory:
@@ -68,6 +70,7 @@ class LeafnodeLauncher:
         """Start or reload the service with the result of `prepare`."""
         if config is None:
             return
+        self._config = config
         if self._service is not None:
             self._service.reload(config)
             return
@@ -81,6 +84,18 @@ class LeafnodeLauncher:
             listener = socket.socket(fileno=os.dup(self._plan.sockets[LEAF_LISTENER]))
             self._nursery.start_soon(self._service.accept, listener, name="leafnodes")
         self._nursery.start_soon(self._service.dial, name="hubs")
+
+    def change_accounts(self, names: Collection[str], directory: AuthDirectory) -> None:
+        """Apply changed accounts. Connections are rechecked unless the accounts are new and no remote waits for one."""
+        if self._service is None or self._config is None:
+            return
+        before, remotes = self._config.policy.directory, self._config.remotes.remotes
+        policy = replace(self._config.policy, directory=replace(before, accounts=directory.accounts))
+        self._config = replace(self._config, policy=policy)
+        if any(name in before.accounts for name in names) or any(remote.account in names for remote in remotes):
+            self._service.reload(self._config)
+        else:
+            self._service.connect_handler.policy = policy
 
     def cluster_changed(self, advertised: AdvertisedCluster, *, renamed: bool) -> None:
         """Advertise the cluster's leafnode URLs, and reconnect to hubs if the cluster was renamed."""

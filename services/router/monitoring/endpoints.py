@@ -104,6 +104,10 @@ class RouterEndpoints:
             certificate_expiries=certificate_expiries(options),
         )
 
+    def change_accounts(self, options: Options, loaded_ns: int) -> None:
+        """Apply options that differ only in their accounts."""
+        self._config = replace(self._config, options=options, loaded_ns=loaded_ns)
+
     def handle(self, name: str, body: bytes, *, requester: Requester) -> bytes | None:
         """Run an endpoint and return its response, or None if there is nothing to send."""
         self._refresh_cluster_name()

@@ -322,7 +322,7 @@ class SystemService:
         self._serve_accounts(names)
         self._active_options = options, loaded_ns
         if self._endpoints is not None:
-            self._endpoints.reload(options, loaded_ns)
+            self._endpoints.change_accounts(options, loaded_ns)
         self._apply_limits(names)
 
     def _apply_limits(self, changed: Collection[str]) -> None:
