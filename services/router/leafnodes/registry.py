@@ -100,8 +100,8 @@ class LeafRegistry:
 
     __slots__ = ("_counts", "_peers")
 
-    def __init__(self, counts: ConnectionCounts | None = None) -> None:
-        self._counts = counts or ConnectionCounts()
+    def __init__(self, counts: ConnectionCounts) -> None:
+        self._counts = counts
         self._peers: dict[int, LeafPeer] = {}
 
     def __iter__(self) -> Iterator[LeafPeer]:

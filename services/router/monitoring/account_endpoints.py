@@ -111,7 +111,7 @@ class AccountEndpoints:
         stats = accstatz.accstatz(
             [
                 (name, view, self._sources.leafnode_count(name))
-                for name, view in self._sources.accounts()
+                for name, view in self._sources.accounts("" if all_accounts else request.requester.account)
                 if is_selected(name)
             ],
             label=self._sources.label,

@@ -55,7 +55,7 @@ class ConnectionEndpoints:
         else:
             page = connz.select(
                 options,
-                self._rows(options),
+                self._rows(options, account),
                 clock=clock,
                 account=account,
                 matching_subscribers=partial(self._matching_subscribers, options),
@@ -76,11 +76,12 @@ class ConnectionEndpoints:
         rows = [connz.Row(view, self._sources.metadata) for view in views.connections(cids[offset : offset + limit])]
         return connz.Page(rows=rows, total=len(cids), offset=offset, limit=limit)
 
-    def _rows(self, options: Mapping[str, Any]) -> list[connz.Row]:
+    def _rows(self, options: Mapping[str, Any], account: int | None) -> list[connz.Row]:
         state = options.get("state", connz.OPEN)
         rows: list[connz.Row] = []
         if state in (connz.OPEN, connz.ALL):
-            rows += [connz.Row(view, self._sources.metadata) for view in self._sources.engine.views.connections()]
+            clients = self._sources.engine.views.connections(self._sources.engine.views.client_ids(account))
+            rows += [connz.Row(view, self._sources.metadata) for view in clients]
             if peers := {peer.cid: peer for peer in self._sources.leafnodes()}:
                 views = [view for view in self._sources.engine.views.leafnodes() if view.cid in peers]
                 rows += [connz.Row(view, lambda view: peers[view.cid].metadata) for view in views]

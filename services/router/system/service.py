@@ -152,9 +152,7 @@ class SystemService:
                 self._system_client.subscribe(account=number, subject=JETSTREAM_STATS, tag=_JETSTREAM_STATS_TAG)
             if enabled_cluster(self._plan.options) or self._plan.options.gateway is not None:
                 self.requests.relay.enable(number, inbox=f"$SYS._INBOX.{unique_id()}")
-            self.events.leafnode_count = lambda account: sum(
-                peer.account == account for peer in self._topology.leafnodes()
-            )
+            self.events.leafnode_count = lambda account: self._core.counts.local[account].leafnodes
             self.events.start(number)
             if is_first:
                 nursery.start_soon(self._run_heartbeat, name="system events")

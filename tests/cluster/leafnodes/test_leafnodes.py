@@ -363,4 +363,4 @@ async def test_reloaded_permissions_apply_to_connected_leafnodes(kind: ServerKin
                 await eventually(lambda: hub.log_text().count("Reloaded server configuration") == 2, what="a reload")
                 await wait_for_delivery(leaf_client, hub_client, "new.again")
                 assert hub.log_text().count("Leafnode connection closed") == closed == 1
-                assert "Permissions or limits changed, closing leafnode connection" in hub.log_text()
+                assert "Permissions changed, closing leafnode connection" in hub.log_text()
