@@ -88,7 +88,8 @@ async def test_new_server_syncs_accounts(kinds: Kinds) -> None:
         assert "data" in (await system.request(UPDATE, account_jwt(account, OPERATOR).encode())).json()
         config = cluster_config(routes=(seed.port("cluster"),)) + CONFIG
         joiner = await stack.enter_async_context(running_server(kinds[1], config=config))
-        await eventually(lambda: can_connect(joiner, account), what="the account at the server that joined")
+        await eventually((joiner.folder / "jwt" / f"{account.public}.jwt").exists, what="the JWT, without a lookup")
+        assert await can_connect(joiner, account)
 
 
 @pairs

@@ -282,3 +282,21 @@ async def test_update_during_a_lookup_is_not_lost(dial: Dial) -> None:
         jwt = account_jwt(exporter, OPERATOR)
         await peer.send(f"PUB {lookup.reply} {len(jwt)}\r\n{jwt}\r\n".encode())
         await client.expect_err_and_close("maximum account active connections exceeded")
+
+
+async def test_scope_with_default_limits_written_out_is_unchanged(
+    shared_server: StartServer, dial: Dial, system: JetStreamClient
+) -> None:
+    """`nsc` omits these limits when it creates a scope, and writes them at the account's next edit."""
+    account, signer = Issuer("account"), Issuer("account")
+
+    def with_template(**limits: int) -> str:
+        scope = {"kind": "user_scope", "key": signer.public, "template": {"pub": {"allow": ["a"]}, **limits}}
+        return account_jwt(account, OPERATOR, signing_keys=[scope])
+
+    await send_request(system, UPDATE, with_template())
+    client: RawClient = await dial(shared_server(CONFIG))
+    jwt = signer.issue(USER.public, {"type": "user", "version": 2, "issuer_account": account.public})
+    await client.connect(jwt=jwt, sig=USER.sign(client.info["nonce"]))
+    await send_request(system, UPDATE, with_template(subs=-1, data=-1, payload=-1))
+    await client.ping_pong()
