@@ -29,6 +29,8 @@ pub struct Account {
     /// Stream imports that other accounts have from this one, keyed by exported subject.
     pub(crate) importers: Option<Box<Sublist>>,
     pub(crate) trace: Option<TraceDestination>,
+    /// Stream reads obey the reader's subscribe permissions.
+    pub(crate) restricts_reads: bool,
     pub(crate) traffic: Traffic,
     pub(crate) conns: u32,
     pub(crate) slow_consumers: u64,
@@ -53,6 +55,7 @@ impl Account {
             imported: None,
             importers: None,
             trace: None,
+            restricts_reads: false,
             traffic: Traffic::default(),
             conns: 0,
             slow_consumers: 0,

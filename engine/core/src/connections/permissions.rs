@@ -1,9 +1,17 @@
 //! Checks a client's publishes and reports permissions violations.
 
-use crate::connections::Connections;
+use crate::connections::{Conn, Connections};
 use crate::monitoring::{Event, Violation};
 use crate::protocol::{errors, ConnKind};
+use crate::subjects::permissions::ReadScope;
 use crate::subjects::reserved::CLUSTER_PREFIX;
+
+impl Conn {
+    /// Returns the stored subjects that this connection may read in an account that restricts reads.
+    pub(crate) fn read_scope(&self) -> ReadScope<'_> {
+        self.admission.permissions.as_ref().map_or(ReadScope::ALL, |permissions| permissions.read_scope())
+    }
+}
 
 impl Connections {
     /// Checks publish permissions and reserved subjects. On failure, sends `-ERR` and returns false.

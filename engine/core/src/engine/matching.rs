@@ -33,6 +33,7 @@ impl Engine {
         let mut matched = if transient { account.match_cache.recycle_transient() } else { MatchResult::default() };
         matched.scope = account.subject_scope(subject);
         matched.audited = matched.scope == SubjectScope::Api && is_audited(subject);
+        matched.may_read = matched.scope == SubjectScope::Api || subject.starts_with(ACK_PREFIX);
         if let Some(reply) = GatewayReply::parse(subject).filter(|_| self.expects_gateway_replies()) {
             self.matcher().add_gateway_reply_targets(account_id, &reply, subject, &mut matched);
             return self.accounts.get_mut(account_id).map_or(u32::MAX, |a| a.match_cache.insert(subject, matched));

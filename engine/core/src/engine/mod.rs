@@ -26,6 +26,7 @@ mod monitoring;
 mod output;
 mod publish;
 mod remote_interest;
+mod restricted_reads;
 mod server_input;
 mod service_imports;
 mod streams;
@@ -39,7 +40,7 @@ use crate::collections::hash::Rng;
 use crate::connections::{Connections, Subscriptions};
 use crate::monitoring::EventQueue;
 use crate::role_link::{JetStreamLink, RouterLink};
-use crate::routing::{BatchPublisher, MessageTrace, ServiceRequests};
+use crate::routing::{BatchPublisher, MessageTrace, RestrictedReads, ServiceRequests};
 pub use crate::settings::Settings;
 
 pub use api_requests::LocalServer;
@@ -67,6 +68,7 @@ pub struct Engine {
     /// The requester, while a message is delivered through a service import.
     imported_by: Option<service_imports::Requester>,
     server: LocalServer,
+    reads: RestrictedReads,
     /// Reused to normalize the tail of a publish.
     scratch: Vec<u8>,
     /// Reused for the control line of a consumer delivery.
@@ -92,6 +94,7 @@ impl Engine {
             last_trace_id: 0,
             imported_by: None,
             server: LocalServer::default(),
+            reads: RestrictedReads::default(),
             scratch: Vec::new(),
             line: Vec::new(),
         }
@@ -112,13 +115,16 @@ impl Engine {
         self.conns.events()
     }
 
-    /// Runs work deferred during delivery: auto-unsubscribes, slow consumer closes and interest watches.
+    /// Runs work deferred during delivery: auto-unsubscribes, slow consumer closes, revocations and interest watches.
     fn run_deferred(&mut self) {
         while let Some(sub) = self.subs.pop_exhausted() {
             self.remove_sub(sub);
         }
         while let Some((slot, reason)) = self.conns.pop_pending_close() {
             self.close_slow_consumer(slot, reason);
+        }
+        if !self.reads.deferred.is_empty() {
+            self.run_deferred_reads();
         }
         self.check_watches();
     }

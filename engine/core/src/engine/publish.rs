@@ -197,7 +197,7 @@ impl Engine {
         match_id: u32,
         requester: Option<&[u8]>,
     ) -> (u64, bool) {
-        let Self { conns, accounts, subs, leafnodes, jetstream, router, rng, tracing, line, .. } = self;
+        let Self { conns, accounts, subs, leafnodes, jetstream, router, rng, tracing, line, reads, .. } = self;
         if let Some(tracing) = tracing {
             tracing.enter(accounts, message.account, message.subject);
         }
@@ -205,11 +205,15 @@ impl Engine {
         let Some(matched) = account.match_cache.get(match_id).filter(|matched| matched.scope.admits(local)) else {
             return (0, false);
         };
+        let may_be_forged = matched.may_read && message.header_bytes.is_some();
+        if (account.restricts_reads || may_be_forged || reads.origin.is_some()) && reads.check.is_none() {
+            return self.dispatch_restricted(local, message, match_id, requester);
+        }
         if matched.audited && requester.is_none() && !router.is_jetstream_node() {
             return self.dispatch_api_request(local, message, match_id);
         }
         let sent = Dispatcher::new(conns, subs, leafnodes, jetstream, router, tracing, line)
-            .on_behalf_of(requester)
+            .on_behalf_of(requester, reads.check.as_deref_mut())
             .fan_out(local, message, matched, rng);
         account.traffic.out_msgs += sent.out_msgs;
         account.traffic.out_bytes += sent.out_bytes;

@@ -6,10 +6,13 @@ mod forwarding_rules;
 mod matcher;
 mod message_trace;
 mod publish_batch;
+mod restricted_reads;
 mod service_requests;
 
+pub(crate) use consumer_delivery::ConsumerDelivery;
 pub(crate) use dispatcher::Dispatcher;
 pub(crate) use matcher::Matcher;
 pub(crate) use message_trace::MessageTrace;
 pub(crate) use publish_batch::BatchPublisher;
+pub(crate) use restricted_reads::{Deferred, ReadCheck, RestrictedReads};
 pub(crate) use service_requests::{report_latency, ServiceRequests};

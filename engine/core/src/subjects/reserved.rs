@@ -10,6 +10,8 @@ pub const CLUSTER_PREFIX: &[u8] = b"$NF.";
 pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
 /// Interest with this queue name receives nothing. It asks routers to slow down the publishers of its subject.
 pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
+/// Ack payload with which a router returns a delivery that its subscriber may not read.
+pub const WITHHELD: &[u8] = b"-WITHHELD";
 
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";

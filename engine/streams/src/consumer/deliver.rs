@@ -177,6 +177,11 @@ impl Consumer {
             return false;
         };
         let Some(mut request) = self.leader.waiting.list.remove(at) else { return false };
+        if let Err(status) = request.check_readable(seq, ctx.store) {
+            // The message stays for the next request.
+            status::send(ctx.out, ctx.setup.account, &request.inbox, status, Some(request.remaining()));
+            return true;
+        }
         let uses_pin = self.config.priority_policy == PriorityPolicy::PinnedClient;
         let is_new_pin = uses_pin && self.pin(&mut request, ctx);
         let (account, has_max_bytes) = (ctx.setup.account, request.bytes_left > 0);

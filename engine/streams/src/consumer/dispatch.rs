@@ -1,5 +1,8 @@
 //! Finds the consumer that an inbound message addresses, passes the message on and wakes the consumer.
 
+use natsfleet_core::subjects::permissions::ReadScope;
+use natsfleet_core::subjects::reserved::WITHHELD;
+
 use super::ack::AckSubject;
 use super::pull::meets_api_level;
 use super::{status, ConsumerContext, Consumers};
@@ -15,8 +18,13 @@ impl Consumers {
     ) {
         let Some(ack) = AckSubject::parse(message.subject) else { return };
         let Some(consumer) = self.by_name(ack.consumer) else { return };
-        consumer.handle_ack(&ack, message, ctx);
         let number = consumer.number;
+        // Only the routers of an account that restricts reads return deliveries.
+        if message.payload != WITHHELD || ReadScope::find(message.headers).is_none() {
+            consumer.handle_ack(&ack, message, ctx);
+        } else if let Some(delivered) = ctx.recent_deliveries.take_returned(number, ack.seq) {
+            consumer.handle_undelivered(delivered, ctx.now_ns);
+        }
         self.wake(number);
     }
 
@@ -30,7 +38,7 @@ impl Consumers {
             if !meets_api_level(message.headers) && !consumer.config.is_push() && !message.reply.is_empty() {
                 return status::send(ctx.out, ctx.setup.account, message.reply, "412 Required Api Level", None);
             }
-            consumer.handle_pull(message.payload, message.reply, ctx);
+            consumer.handle_pull(message.payload, message, ctx);
             let number = consumer.number;
             self.wake(number);
         }

@@ -1,5 +1,6 @@
 //! Handlers for pull requests, acks, flow control responses and interest changes.
 
+use natsfleet_core::subjects::permissions::ReadScope;
 use serde_json::json;
 
 use super::ack::{AckKind, AckSubject};
@@ -80,7 +81,13 @@ impl Consumer {
     }
 
     /// Validates a pull request and queues it.
-    pub(crate) fn handle_pull<B: BlockStorage>(&mut self, body: &[u8], inbox: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+    pub(crate) fn handle_pull<B: BlockStorage>(
+        &mut self,
+        body: &[u8],
+        message: &InboundMessage<'_>,
+        ctx: &mut ConsumerContext<'_, B>,
+    ) {
+        let inbox = message.reply;
         if inbox.is_empty() {
             return;
         }
@@ -89,11 +96,16 @@ impl Consumer {
             status::send(ctx.out, account, inbox, "409 Consumer is push based", None);
             return;
         }
+        let scope = ReadScope::find(message.headers).filter(|&scope| scope != ReadScope::ALL);
+        if let Some(scope) = scope.filter(|&scope| !self.may_be_readable(scope)) {
+            return status::send(ctx.out, account, inbox, scope.rejection(), None);
+        }
         self.leader.active_ns = ctx.now_ns;
         let mut request = match PullRequest::parse(body, inbox, &self.config, ctx.now_ns) {
             Ok(request) => request,
             Err(reason) => return status::send(ctx.out, account, inbox, &reason, None),
         };
+        request.read_scope = scope.map(|scope| scope.0.into());
         if !self.refresh_pin(&request, ctx.now_ns) {
             return status::send(ctx.out, account, inbox, "423 Nats-Pin-Id mismatch", None);
         }
@@ -123,6 +135,14 @@ impl Consumer {
         self.leader.waiting.list.push_back(request);
     }
 
+    /// Returns false if the scope allows none of the subjects that the consumer selects.
+    fn may_be_readable(&self, scope: ReadScope<'_>) -> bool {
+        match self.filter.subjects() {
+            [] => scope.may_allow(b">"),
+            filters => filters.iter().any(|filter| scope.may_allow(filter)),
+        }
+    }
+
     /// Handles a message on an ack subject.
     pub(crate) fn handle_ack<B: BlockStorage>(
         &mut self,
@@ -143,7 +163,7 @@ impl Consumer {
             AckKind::Next(body) => {
                 self.sample(ack, ctx);
                 self.accept_ack(ack, b"", ctx);
-                self.handle_pull(body, message.reply, ctx);
+                self.handle_pull(body, message, ctx);
             }
             AckKind::Term(reason) => {
                 self.emit_advisory("terminated", &reported_delivery(ack), Some(reason), ctx.out);

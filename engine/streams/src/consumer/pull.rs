@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use natsfleet_core::subjects::permissions::ReadScope;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -10,6 +11,7 @@ use super::status::Remaining;
 use crate::api::API_LEVEL;
 use crate::encoding::headers::fields;
 use crate::encoding::times::format_duration;
+use crate::store::{BlockStorage, Store};
 
 /// A deadline that never expires.
 pub(super) const NEVER: i64 = i64::MAX;
@@ -58,6 +60,8 @@ pub(super) struct PullRequest {
     pub(super) min_pending: u64,
     pub(super) min_ack_pending: u64,
     pub(super) priority: u8,
+    /// The requester's encoded `ReadScope`, unless it may read every subject.
+    pub(super) read_scope: Option<Box<[u8]>>,
 }
 
 impl PullRequest {
@@ -91,7 +95,16 @@ impl PullRequest {
             min_pending: options.min_pending.max(0) as u64,
             min_ack_pending: options.min_ack_pending.max(0) as u64,
             priority: if is_json { options.priority as u8 } else { u8::MAX },
+            read_scope: None,
         })
+    }
+
+    /// Returns the status that ends the request if the requester may not read the message.
+    #[inline]
+    pub(super) fn check_readable<B: BlockStorage>(&self, seq: u64, store: &Store<B>) -> Result<(), &'static str> {
+        let Some(scope) = self.read_scope.as_deref().map(ReadScope) else { return Ok(()) };
+        let subject = store.subject_name_of(seq);
+        subject.is_none_or(|subject| scope.allows(subject)).then_some(()).ok_or_else(|| scope.rejection())
     }
 
     /// Returns whether this is a `no_wait` request that ends when no message is available.

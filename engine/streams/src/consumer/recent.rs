@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 /// Number of deliveries tracked. Older failed deliveries are detected by their ack timeout.
 const RECENT_MAX: usize = 1 << 16;
+/// Replaces the request number of a delivery that a router has returned.
+const RETURNED: u32 = u32::MAX;
 
 /// Identifies a delivery by consumer, pull request and stream sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,6 +46,13 @@ impl RecentDeliveries {
 
     pub(crate) fn find(&self, number: u32) -> Option<DeliveryRef> {
         self.list.get(number.checked_sub(self.first)? as usize).copied()
+    }
+
+    /// Returns the latest delivery of a message, once. Its pull request is not named, because another subscriber of the
+    /// inbox may still wait for it.
+    pub(crate) fn take_returned(&mut self, consumer: u32, seq: u64) -> Option<DeliveryRef> {
+        let latest = self.list.iter_mut().rev().find(|entry| (entry.consumer, entry.seq) == (consumer, seq))?;
+        (std::mem::replace(&mut latest.request, RETURNED) != RETURNED).then_some(DeliveryRef { request: 0, ..*latest })
     }
 
     pub(crate) fn clear(&mut self) {

@@ -1,5 +1,7 @@
 //! Direct get: any replica returns stored messages without a JSON envelope.
 
+use natsfleet_core::subjects::permissions::ReadScope;
+
 use super::message_get::find_message;
 use super::{with_read_check, GetRequest};
 use crate::api::{StreamContext, API_LEVEL};
@@ -63,12 +65,13 @@ pub(crate) fn direct_get(
     if reply.is_empty() {
         return freshness;
     }
+    let scope = ReadScope::find(inbound.headers).filter(|&scope| scope != ReadScope::ALL);
     let result = parse_request(inbound, subject).and_then(|request| {
-        with_read_check(store, |store| Responder { store, ctx, reply, freshness }.serve(&request, subject))
+        with_read_check(store, |store| Responder { store, ctx, reply, freshness, scope }.serve(&request, subject))
             .unwrap_or(Err("500 Storage Unavailable"))
     });
     if let Err(status) = result {
-        Responder { store, ctx, reply, freshness }.send_status(status, |_| {});
+        Responder { store, ctx, reply, freshness, scope }.send_status(status, |_| {});
     }
     freshness
 }
@@ -79,10 +82,13 @@ struct Responder<'a, 'c, B: BlockStorage> {
     ctx: &'a mut StreamContext<'c>,
     reply: &'a [u8],
     freshness: Freshness,
+    /// Set unless the requester may read every subject.
+    scope: Option<ReadScope<'a>>,
 }
 
 impl<B: BlockStorage> Responder<'_, '_, B> {
     fn serve(&mut self, request: &GetRequest, subject: &[u8]) -> Result<(), &'static str> {
+        self.check_filters(request, subject)?;
         if !request.multi_last.is_empty() {
             return self.send_multi_last(request);
         }
@@ -93,7 +99,23 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             [] => find_message(self.store, request),
             subject => self.store.last_matching(subject),
         };
-        seq.and_then(|seq| self.send_message(seq, request.no_hdr, None)).map(|_| ()).ok_or(NOT_FOUND)
+        let seq = seq.ok_or(NOT_FOUND)?;
+        self.check_readable(seq)?;
+        self.send_message(seq, request.no_hdr, None).map(|_| ()).ok_or(NOT_FOUND)
+    }
+
+    /// Rejects a filter that selects no readable subject, so that the answer does not reveal whether a message exists.
+    fn check_filters(&self, request: &GetRequest, subject: &[u8]) -> Result<(), &'static str> {
+        let Some(scope) = self.scope else { return Ok(()) };
+        let named = [&request.last_by_subj, &request.next_by_subj].into_iter().chain(&request.multi_last);
+        let mut filters = named.map(String::as_bytes).chain([subject, b">"]).filter(|filter| !filter.is_empty());
+        filters.all(|filter| scope.may_allow(filter)).then_some(()).ok_or_else(|| scope.rejection())
+    }
+
+    fn check_readable(&self, seq: u64) -> Result<(), &'static str> {
+        let Some(scope) = self.scope else { return Ok(()) };
+        let subject = self.store.subject_name_of(seq);
+        subject.is_none_or(|subject| scope.allows(subject)).then_some(()).ok_or_else(|| scope.rejection())
     }
 
     /// Returns the first sequence at or after a time, which may not be assigned yet.
@@ -120,7 +142,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
         let total = found.len() as u64;
         let mut found = found.into_iter();
         // Only the headers tell the subjects apart, so `no_hdr` does not apply.
-        let position = self.send_all(total, request, false, |_, _| found.next());
+        let position = self.send_all(total, request, false, |_, _| found.next())?;
         self.send_status("204 EOB", |out| {
             position.push_headers(out);
             push_number(out, "Nats-UpTo-Sequence", up_to);
@@ -138,25 +160,27 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             0 => return Err(NOT_FOUND),
             total => self.send_all(total, request, request.no_hdr, |store, last_seq| {
                 store.next(&mut filter, start.max(last_seq.checked_add(1)?))
-            }),
+            })?,
         };
         self.send_status("204 EOB", |out| position.push_headers(out));
         Ok(())
     }
 
-    /// Sends messages up to the request's `batch` and `max_bytes`, and returns where it stopped.
+    /// Sends messages up to the request's `batch` and `max_bytes`, and returns where it stopped. A message that
+    /// the requester may not read ends the batch with an error.
     fn send_all(
         &mut self,
         total: u64,
         request: &GetRequest,
         omit_headers: bool,
         mut next_after: impl FnMut(&mut Store<B>, u64) -> Option<u64>,
-    ) -> BatchPosition {
+    ) -> Result<BatchPosition, &'static str> {
         let mut position = BatchPosition { pending: total, last_seq: 0 };
         let mut bytes_left = if request.max_bytes == 0 { BYTES_MAX } else { request.max_bytes.min(BYTES_MAX) };
         let limit = if request.batch > 0 { request.batch } else { i64::MAX };
         for _ in 0..limit {
             let Some(seq) = next_after(self.store, position.last_seq) else { break };
+            self.check_readable(seq)?;
             position.pending = position.pending.saturating_sub(1);
             let size = self.send_message(seq, omit_headers, Some(&position)).unwrap_or(0);
             position.last_seq = seq;
@@ -165,7 +189,7 @@ impl<B: BlockStorage> Responder<'_, '_, B> {
             }
             bytes_left -= size;
         }
-        position
+        Ok(position)
     }
 
     /// Sends a message and returns the size that counts towards `max_bytes`.

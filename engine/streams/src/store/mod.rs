@@ -340,6 +340,11 @@ impl<B: BlockStorage> Store<B> {
         self.segments.get(segment).map(|segment| segment.subject(slot)).filter(|&id| id != NONE)
     }
 
+    /// Returns the subject of a message without reading it.
+    pub fn subject_name_of(&self, seq: u64) -> Option<&[u8]> {
+        self.subject(self.subject_of(seq)?).map(|subject| &*subject.name)
+    }
+
     /// Reads a message. Returns `None` if it does not exist or is corrupt; corrupt ones are added to [`Store::lost`].
     /// See also [`Store::take_unavailable`].
     #[inline]

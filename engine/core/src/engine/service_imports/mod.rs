@@ -287,6 +287,8 @@ impl Engine {
         };
         let matched = self.match_subject(to.account, to.subject);
         self.imported_by = requester.map(|(requester, _)| requester);
+        let outer_origin = self.reads.origin;
+        self.reads.origin = outer_origin.or(self.restricts_reads(message.account).then_some(message.account));
         let (mut delivered, has_services) = self.deliver(&inner, matched);
         self.imported_by = None;
         if self.services.is_reply(to.account, to.subject) {
@@ -297,6 +299,7 @@ impl Engine {
                 None => self.apply_service_imports(&inner, matched),
             };
         }
+        self.reads.origin = outer_origin;
         delivered
     }
 

@@ -1,4 +1,5 @@
-//! The slow path for messages whose headers differ by receiver: traced messages and JetStream API requests.
+//! The slow path for messages whose headers differ by receiver: traced messages, JetStream API requests and
+//! the messages of accounts that restrict reads.
 
 use crate::connections::{Conn, LINK_PENDING_MAX};
 use crate::protocol::requester_header::{with_requester, SYSTEM_COPY};
@@ -6,6 +7,7 @@ use crate::protocol::trace_headers::{remove_header, set_header, with_trace_disab
 use crate::protocol::{ConnKind, Message};
 use crate::role_link::stream_input::{Record, KIND_BITS, PUBLISH};
 use crate::role_link::trace::{TraceContext, TraceControl, TRACED_PUBLISH};
+use crate::routing::dispatcher::restricted::{may_receive, with_reader};
 use crate::routing::dispatcher::{delivered_subject, Dispatcher};
 use crate::routing::forwarding_rules::{can_forward, is_permitted};
 use crate::routing::MessageTrace;
@@ -51,7 +53,11 @@ impl Dispatcher<'_> {
             // This drops the message and logs it.
             return self.forward(message, prefix, peer, queues);
         }
+        let is_same_subject = arguments(prefix).next_back() == Some(message.subject);
         let mut headers = message.parts().0.to_vec();
+        if self.check.as_deref_mut().is_some_and(|check| !may_receive(check, peer.conn, conn)) {
+            return false;
+        }
         if let Some(tracing) = self.tracing {
             let Some(traced) = trace_forward(tracing, conn, message, prefix) else { return true };
             if let Some(context) = traced.context {
@@ -60,8 +66,14 @@ impl Dispatcher<'_> {
             }
             headers = traced.headers;
         }
+        if let Some(reader) = self.check.as_ref().and_then(|check| check.reader.as_deref()) {
+            let Some(with_reader) = with_reader(reader, conn, is_same_subject, &headers, message.parts().1) else {
+                return false;
+            };
+            headers = with_reader;
+        }
         // Under another subject, the request is only data for a stream that imports it.
-        let is_request = conn.identifies_requesters() && arguments(prefix).next_back() == Some(message.subject);
+        let is_request = conn.identifies_requesters() && is_same_subject;
         if let Some(requester) = self.requester.filter(|_| is_request) {
             let identified = with_requester(&headers, requester);
             // The peer would close the connection on a message that has outgrown the limit.
@@ -70,6 +82,9 @@ impl Dispatcher<'_> {
             } else if requester == SYSTEM_COPY {
                 return false;
             }
+        }
+        if headers == message.parts().0 {
+            return self.forward(message, prefix, peer, queues);
         }
         message.with_headers(&headers, |message| self.forward(message, prefix, peer, queues))
     }

@@ -3,6 +3,7 @@
 
 mod annotated;
 mod remote;
+mod restricted;
 
 use crate::cluster::Leafnodes;
 use crate::collections::hash::Rng;
@@ -21,6 +22,7 @@ use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::consumer_delivery::ConsumerDelivery;
 use crate::routing::forwarding_rules::{can_forward, is_hop_allowed, queue_tier, QueueTier, FALLBACK_TIERS};
 use crate::routing::message_trace::MessageTrace;
+use crate::routing::ReadCheck;
 use crate::settings::Settings;
 use crate::subjects::reserved::is_delivery;
 use crate::subjects::sublist::{MatchResult, QueueGroup, RemoteMembers, Target};
@@ -40,6 +42,8 @@ pub(crate) struct Dispatcher<'a> {
     tracing: &'a mut Option<Box<MessageTrace>>,
     /// The client of a JetStream API request.
     requester: Option<&'a [u8]>,
+    /// Set in an account that restricts stream reads.
+    check: Option<&'a mut ReadCheck>,
     outcome: FanOut,
 }
 
@@ -67,13 +71,14 @@ impl<'a> Dispatcher<'a> {
             leafnodes,
             tracing,
             requester: None,
+            check: None,
             outcome: FanOut::default(),
         }
     }
 
     #[inline]
-    pub(crate) fn on_behalf_of(self, requester: Option<&'a [u8]>) -> Self {
-        Self { requester, ..self }
+    pub(crate) fn on_behalf_of(self, requester: Option<&'a [u8]>, check: Option<&'a mut ReadCheck>) -> Self {
+        Self { requester, check, ..self }
     }
 
     /// Delivers `local` to local subscribers and `message` to other servers.
@@ -107,7 +112,8 @@ impl<'a> Dispatcher<'a> {
             if plain || remote_queues.iter().any(|(peer_index, _)| *peer_index == at) {
                 let queues = remote_queues.iter().filter(|(peer_index, _)| *peer_index == at).map(|(_, queue)| *queue);
                 let prefix = matched.peer_prefix(peer);
-                delivered += u64::from(match self.tracing.is_some() || self.requester.is_some() {
+                let is_annotated = self.tracing.is_some() || self.requester.is_some() || self.check.is_some();
+                delivered += u64::from(match is_annotated {
                     true => self.forward_annotated(message, prefix, peer, queues),
                     false => self.forward(message, prefix, peer, queues),
                 });
@@ -166,6 +172,12 @@ impl<'a> Dispatcher<'a> {
             return self.skip(message, matched, target, annotated::SUBSCRIPTION_DENIES);
         }
         let delivery = ConsumerDelivery::from_message(message);
+        if let Some((delivery, check)) = delivery.as_ref().zip(self.check.as_deref_mut()) {
+            if check.is_restricted && !conn.read_scope().allows(delivery.subject) {
+                check.denied_subs.push(target.sub);
+                return false;
+            }
+        }
         let filters = sub.filtered || conn.filters_deliveries;
         if filters && delivery.as_ref().is_some_and(|delivery| is_denied(conn, sub, delivery.subject)) {
             return false;
@@ -280,30 +292,33 @@ impl<'a> Dispatcher<'a> {
             message.gateway_reply
         };
         let header_bytes = message.header_bytes.unwrap_or(0);
-        let is_streams = self.conns.get(target.conn).is_some_and(|conn| conn.kind == ConnKind::Streams);
-        if let Some(tag) = u32::try_from(tag).ok().filter(|_| is_streams) {
-            let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
+        let (account, kind) = (sub.account, self.conns.get(target.conn).map_or(ConnKind::Internal, |conn| conn.kind));
+        let (headers, payload) = message.body.split_at(header_bytes.min(message.body.len()));
+        if let Some(stream_tag) = u32::try_from(tag).ok().filter(|_| kind == ConnKind::Streams) {
             // Streams do not store the `Nats-Request-Info` header added by a service import.
             let stripped = headers_for_stream(reply, headers);
             let headers = stripped.as_deref().unwrap_or(headers);
             let anonymous = if matched.audited { without_requester(headers) } else { None };
-            let record = Record { tag, subject, reply, headers: anonymous.as_deref().unwrap_or(headers), payload };
+            let headers = anonymous.as_deref().unwrap_or(headers);
+            let Some(headers) = self.checked_headers((kind, tag), message, headers) else { return };
+            let record = Record { tag: stream_tag, subject, reply, headers: &headers, payload };
             return match self.tracing {
-                Some(_) => self.enqueue_traced(sub.account, &record),
-                None => self.router.enqueue(sub.account, &record),
+                Some(_) => self.enqueue_traced(account, &record),
+                None => self.router.enqueue(account, &record),
             };
         }
         if self.tracing.as_ref().is_some_and(|tracing| tracing.trace_only) {
             return;
         }
+        let Some(headers) = self.checked_headers((kind, tag), message, headers) else { return };
         self.events.push(Event::Deliver {
             tag,
-            account: sub.account,
+            account,
             from: message.from_cid,
             subject: subject.into(),
             reply: reply.into(),
-            header_bytes,
-            body: message.body.into(),
+            header_bytes: headers.len(),
+            body: [&headers, payload].concat().into(),
         });
     }
 }

@@ -9,11 +9,13 @@
 //!
 //! The caller applies account mappings first and rejects reserved prefixes such as `_GR_.`.
 
+mod read_scope;
 mod replies;
 mod rules;
 
 use std::fmt;
 
+pub use read_scope::ReadScope;
 pub use replies::{ReplyGrants, REPLIES_BYTES_MAX, REPLIES_MAX};
 
 use crate::protocol::quote::quoted;
@@ -86,6 +88,8 @@ pub struct Permissions {
     publish_deny: Rules,
     subscribe_allow: Option<Rules>,
     subscribe_deny: Rules,
+    /// The subscribe permissions as an encoded [`ReadScope`].
+    read_scope: Box<[u8]>,
     responses: Option<ResponseSpec>,
 }
 
@@ -101,8 +105,19 @@ impl Permissions {
             publish_deny: Rules::from_subjects(&spec.publish_deny)?,
             subscribe_allow: spec.subscribe_allow.as_deref().map(Rules::from_subscriptions).transpose()?,
             subscribe_deny: Rules::from_subscriptions(&spec.subscribe_deny)?,
+            read_scope: ReadScope::encode(spec.subscribe_allow.as_deref(), &spec.subscribe_deny),
             responses: spec.responses.map(ResponseSpec::with_defaults),
         })
+    }
+
+    /// Uses other subscribe permissions for stream reads.
+    pub fn with_read_scope(self, allow: Option<&[Vec<u8>]>, deny: &[Vec<u8>]) -> Self {
+        Self { read_scope: ReadScope::encode(allow, deny), ..self }
+    }
+
+    /// Returns the stored subjects that may be read in an account that restricts reads.
+    pub fn read_scope(&self) -> ReadScope<'_> {
+        ReadScope(&self.read_scope)
     }
 
     /// Returns true if publishing to the mapped `subject` is allowed. If not, [`ReplyGrants::consume`] may still allow

@@ -93,6 +93,8 @@ pub struct MatchResult {
     pub scope: SubjectScope,
     /// The subject is a JetStream API request whose client is identified.
     pub audited: bool,
+    /// The subject is a JetStream API request or an ack, either of which can read messages.
+    pub may_read: bool,
     /// A stream that stores this subject is backlogged, so publishers must be throttled.
     pub throttled: bool,
 }
