@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from services.jetstream_node.api import bodies
 from services.jetstream_node.api.assignments import StreamAssigner
+from services.jetstream_node.api.read_scope import ReadScope
 from services.jetstream_node.api.request import Request
 from services.jetstream_node.api.request_info import parse_client
 from services.jetstream_node.backup.archive import read_entry
@@ -62,7 +63,7 @@ class BackupHandlers:
             raise ApiError(ErrorCode.SNAPSHOT_SUBJECT_INVALID)
         chunk_bytes = min(max(params.chunk_size or 128 << 10, 1 << 10), 1 << 20)
         window_bytes = min(max(params.window_size or 8 << 20, chunk_bytes), 32 << 20)
-        state = (await self._store.query(stream.group, queries.Info())).state
+        state = await self._query_readable_state(stream, request.read_scope)
         self._backups.send(
             request.account,
             stream,
@@ -75,11 +76,24 @@ class BackupHandlers:
         )
         return {"config": render_config(stream.config), "state": state}
 
+    async def _query_readable_state(self, stream: Stream, scope: ReadScope) -> JsonObject:
+        """Return the state, whose last sequence ends the backup. Raise ApiError unless the user may read all of it."""
+        if scope.is_unrestricted:
+            return (await self._store.query(stream.group, queries.Info())).state
+        scope.check_lookup(">")
+        view = await self._store.query(stream.group, queries.Info(subjects_filter=">"))
+        subjects = view.state.pop("subjects", ())
+        if len(subjects) < view.total:
+            scope.check_unrestricted(f"a snapshot of more than {view.limit} subjects")
+        scope.check_stored(subjects)
+        return view.state
+
     async def restore(self, request: Request) -> JsonObject:
         """Start a restore and return the subject to which the client uploads the backup."""
         if is_empty(request.body):
             raise ApiError(ErrorCode.BAD_REQUEST)
         params = decode(request.body, bodies.Restore, strict=self._settings.options.strict)
+        request.read_scope.check_unrestricted("a restore, which can also create consumers,")
         account, name = request.account, request.args[0]
         config = replace(params.config.to_config(), name=params.config.name or name)
         validation.check_name(config, name)

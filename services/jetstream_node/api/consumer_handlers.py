@@ -121,6 +121,7 @@ class ConsumerHandlers:
             pedantic=params.pedantic,
             existing=existing.config if existing else None,
         )
+        request.read_scope.check_consumer(config, stream.config)
         if existing is None:
             if action == "update":
                 raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
@@ -128,6 +129,7 @@ class ConsumerHandlers:
                 self._capacity.check_consumer(account, stream, name)
             _check_workqueue(stream, config, name=name, is_new=True)
         else:
+            request.read_scope.check_consumer(existing.config, stream.config)
             if action == "create" and existing.config != config:
                 raise ApiError(ErrorCode.CONSUMER_EXISTS)
             bound = existing.config.deliver_subject != config.deliver_subject and await self._is_bound(stream, existing)

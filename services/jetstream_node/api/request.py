@@ -6,6 +6,7 @@ from typing import Final, TypeVar
 
 from msgspec import Struct
 
+from services.jetstream_node.api.read_scope import ReadScope
 from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
@@ -35,6 +36,11 @@ class Request(Struct, frozen=True, kw_only=True):
     def now(self) -> str:
         """The request time in RFC 3339 format."""
         return rfc3339(self.now_ns)
+
+    @property
+    def read_scope(self) -> ReadScope:
+        """The subjects that the sender may read."""
+        return ReadScope(self.headers)
 
     def stream(self) -> Stream:
         """Return the stream named in the subject, or raise ApiError."""

@@ -89,6 +89,7 @@ class StreamHandlers:
             if existing is not None and existing.config != config:
                 raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
             if existing is None:
+                request.read_scope.check_stream(config, account.streams)
                 self._check_new_stream(account, config)
                 stream = await self._assigner.create(account, config, created=request.now, reply=request.reply)
         if existing is not None:
@@ -122,6 +123,7 @@ class StreamHandlers:
             validation.check_counters(config)  # delete markers may have enabled TTLs
             validation.check_replicas(config, standalone=self._settings.standalone)
             config = validation.validate_update(stream.config, config)
+            request.read_scope.check_stream(config, account.streams)
             self._capacity.check_stream(account, config, replacing=stream)
             validation.check_subject_overlap(config, account.overlap_candidates(config))
             if config.consumer_limits not in (StreamConsumerLimits(), stream.config.consumer_limits):
@@ -167,7 +169,10 @@ class StreamHandlers:
         self._check_assigned(request)
         params = decode_optional(request.body, queries.Info, strict=self._settings.options.strict)
         stream = request.stream()
+        if params.subjects_filter:
+            request.read_scope.check_lookup(params.subjects_filter)
         view = await self._store.query(stream.group, params)
+        request.read_scope.check_stored(view.state.get("subjects", ()))
         paging = {"total": view.total, "offset": view.offset, "limit": view.limit}
         info = await self._info_builder.stream_info(stream, now=request.now, versions=True, view=view)
         ts = info.pop("ts")
@@ -208,7 +213,10 @@ class StreamHandlers:
         is_batch = params.batch > 0 or params.max_bytes > 0
         if not selectors or is_batch or any(pair <= selectors for pair in _MUTUALLY_EXCLUSIVE):
             raise ApiError(ErrorCode.BAD_REQUEST)
-        view = await self._store.query(request.stream().group, params)
+        stream, scope = request.stream(), request.read_scope
+        scope.check_lookup(params.last_by_subj or params.next_by_subj)
+        view = await self._store.query(stream.group, params)
+        scope.check_stored([view["message"]["subject"]])
         return {"message": view["message"]}
 
     async def delete_message(self, request: Request) -> JsonObject:

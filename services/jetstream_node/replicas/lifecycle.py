@@ -31,7 +31,7 @@ from services.shared.wire.jetstream_errors import ErrorCode
 class StreamLifecycle:
     """Keeps the registry's consumers and the stream worker's subscriptions up to date."""
 
-    __slots__ = ("_advise", "_dead_letters", "_domain", "_served", "_source_links", "_staged", "_store")
+    __slots__ = ("_advise", "_dead_letters", "_domain", "_restricted", "_served", "_source_links", "_staged", "_store")
 
     def __init__(
         self,
@@ -49,6 +49,30 @@ class StreamLifecycle:
         self._served: dict[int, tuple[Account, Stream, set[Subscription]]] = {}
         self._staged: set[int] = set()
         self._source_links = source_links
+        self._restricted: frozenset[str] = frozenset()
+
+    @property
+    def restricted_accounts(self) -> frozenset[str]:
+        """The accounts that restrict stream reads."""
+        return self._restricted
+
+    def set_restricted_accounts(self, names: frozenset[str]) -> None:
+        """Update the consumers' subscriptions in the accounts that start or stop restricting reads."""
+        if changed := names ^ self._restricted:
+            before = self._collect_consumer_subscriptions(changed)
+            self._restricted = names
+            after = self._collect_consumer_subscriptions(changed)
+            self._store.unsubscribe(sorted(before - after))
+            self._store.subscribe(sorted(after - before))
+
+    def _collect_consumer_subscriptions(self, accounts: frozenset[str]) -> set[Subscription]:
+        return {
+            subscription
+            for account, stream, _ in self._served.values()
+            if account.name in accounts and stream.group not in self._staged
+            for consumer in stream.consumers.values()
+            for subscription in self._consumer_subscriptions(account, stream, consumer)
+        }
 
     def advise(self, account: Account, advisory: Advisory) -> None:
         """Publish an advisory in an account."""
@@ -164,7 +188,10 @@ class StreamLifecycle:
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, consumer))
 
     def _consumer_subscriptions(self, account: Account, stream: Stream, consumer: Consumer) -> list[Subscription]:
-        return list(iter_consumer_subscriptions(account, stream, consumer, domain=self._domain))
+        restricted = account.name in self._restricted
+        return list(
+            iter_consumer_subscriptions(account, stream, consumer, domain=self._domain, restricts_reads=restricted)
+        )
 
     def _watch(self, account: Account, consumer: Consumer) -> None:
         config = consumer.config

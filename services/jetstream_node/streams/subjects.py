@@ -46,14 +46,17 @@ def iter_stream_subscriptions(account: Account, stream: Stream) -> Iterator[Subs
 
 
 def iter_consumer_subscriptions(
-    account: Account, stream: Stream, consumer: Consumer, *, domain: str
+    account: Account, stream: Stream, consumer: Consumer, *, domain: str, restricts_reads: bool = False
 ) -> Iterator[Subscription]:
-    """Yield a consumer's pull, ack and flow control subscriptions."""
+    """Yield a consumer's pull, ack and flow control subscriptions.
+
+    If the account `restricts_reads`, routers return withheld deliveries on the ack subject, whatever the ack policy.
+    """
     tag = stream.group << GROUP_BITS
     name = f"{stream.name}.{consumer.name}"
     for prefix in api_prefixes(domain):
         yield account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", "", tag | PULL
-    if consumer.config.ack_policy in ("all", "explicit"):
+    if restricts_reads or consumer.config.ack_policy in ("all", "explicit"):
         yield account.number, f"$JS.ACK.{name}.>", "", tag | ACK
         yield account.number, f"$JS.ACK.{domain or '_'}.{short_hash(account.name)}.{name}.>", "", tag | ACK
     if consumer.config.flow_control:
