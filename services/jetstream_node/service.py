@@ -20,6 +20,7 @@ from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, REQUEST_TAG
 from services.jetstream_node.wiring import build_api, build_core, build_monitoring
 from services.shared.accounts.jwt_relay import AccountRelay
 from services.shared.accounts.registry import system_account
+from services.shared.accounts.restricted_reads import restricted_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
@@ -71,6 +72,7 @@ class JetStreamService:
         self._exit = RoleExit(self._scope, channel, log)
         self._router = router = RouterLink(plan, resources.engine, log)
         self._core = core = build_core(resources, options, plan.identity, accounts)
+        self._restrict_reads(restricted_accounts(options))
         api = build_api(core)
         self._node = JetStreamNode(core, api, self._exit, expected_nodes=lambda: router.info.expected_nodes)
         self._monitoring = build_monitoring(core, router, server_info(options, plan.identity))
@@ -187,6 +189,7 @@ class JetStreamService:
         register_accounts(resources.engine, options, resources.numbers)
         update_accounts(accounts, options, resources.numbers)
         apply_account_limits(accounts.values(), resources.worker)
+        self._restrict_reads(restricted_accounts(options))
         self._node.reload(options.jetstream)
         self._subscriptions.update()
 
@@ -200,10 +203,17 @@ class JetStreamService:
         update_accounts(registry.accounts, subset, resources.numbers)
         accounts = [registry.accounts[resources.numbers.number(account.name)] for account in changed]
         apply_account_limits(accounts, resources.worker)
+        unchanged = self._core.lifecycle.restricted_accounts - {account.name for account in changed}
+        self._restrict_reads(unchanged | restricted_accounts(subset))
         has_unregistered = len(registry.by_group) < len(self._core.meta.machine.assignments)
         if options.jetstream is not None and (has_unregistered or any(account.streams for account in accounts)):
             self._node.reload(options.jetstream)
         self._subscriptions.update()
+
+    def _restrict_reads(self, names: frozenset[str]) -> None:
+        resources = self._core.resources
+        resources.engine.set_restricted_accounts([resources.numbers.number(name) for name in names])
+        self._core.lifecycle.set_restricted_accounts(names)
 
     # Engine and router events.
 

@@ -279,6 +279,11 @@ impl Engine {
         self.forwarder.submit(move |event_loop| event_loop.engine().set_trace_destination(account, destination));
     }
 
+    /// Replaces the set of accounts that restrict stream reads.
+    fn set_restricted_accounts(&self, accounts: Vec<u32>) {
+        self.forwarder.submit(move |event_loop| event_loop.engine().set_restricted_accounts(accounts));
+    }
+
     /// Describes this node for the identity of JetStream API clients.
     fn set_local_server(&self, name: String, cluster: String, system_account: Option<u32>) {
         let server = LocalServer { name, cluster, system_account };

@@ -122,6 +122,11 @@ impl ManualEngine {
         self.manual.engine().set_trace_destination(account, destination);
     }
 
+    /// Replaces the set of accounts that restrict stream reads.
+    fn set_restricted_accounts(&mut self, accounts: Vec<u32>) {
+        self.manual.engine().set_restricted_accounts(accounts);
+    }
+
     /// Describes this node for the identity of JetStream API clients.
     fn set_local_server(&mut self, name: String, cluster: String, system_account: Option<u32>) {
         let server = LocalServer { name, cluster, system_account };

@@ -20,18 +20,22 @@ pub struct CompiledPermissions(pub Arc<CorePermissions>);
 #[pymethods]
 impl CompiledPermissions {
     #[new]
-    #[pyo3(signature = (*, publish_allow, publish_deny, subscribe_allow, subscribe_deny, responses))]
+    #[pyo3(signature = (*, publish_allow, publish_deny, subscribe_allow, subscribe_deny, responses, read_deny=None))]
     fn new(
         publish_allow: Option<Vec<Vec<u8>>>,
         publish_deny: Vec<Vec<u8>>,
         subscribe_allow: Option<Vec<Vec<u8>>>,
         subscribe_deny: Vec<Vec<u8>>,
         responses: Option<(i64, i64)>,
+        read_deny: Option<Vec<Vec<u8>>>,
     ) -> PyResult<Self> {
         let responses = responses.map(|(max_msgs, expires_ns)| ResponseSpec { max_msgs, expires_ns });
         let spec = PermissionsSpec { publish_allow, publish_deny, subscribe_allow, subscribe_deny, responses };
         let permissions = CorePermissions::compile(&spec).map_err(|error| PyValueError::new_err(error.to_string()))?;
-        Ok(Self(Arc::new(permissions)))
+        Ok(Self(Arc::new(match read_deny {
+            Some(deny) => permissions.with_read_scope(spec.subscribe_allow.as_deref(), &deny),
+            None => permissions,
+        })))
     }
 
     /// Returns true if the user may publish to `subject`.

@@ -32,6 +32,7 @@ def with_account_changes(
         mappings=_updated(dict(config.mappings), names, compiled.mappings),
         imports=_updated(dict(config.imports), names, compiled.imports),
         traces=_updated(dict(config.traces), names, compiled.traces),
+        restricted_accounts=config.restricted_accounts.difference(names) | compiled.restricted_accounts,
     )
 
 

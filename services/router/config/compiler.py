@@ -17,6 +17,7 @@ from services.router.connections.connect_handler import RouterConfig
 from services.router.connections.info import InfoTemplate, ServerInfo
 from services.router.websocket.urls import info_endpoint
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
+from services.shared.accounts.restricted_reads import restricted_accounts
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
@@ -89,6 +90,7 @@ def compile_router_config(
         mappings=_mappings(options, cluster=advertised.name),
         imports=imports_by_account(options),
         traces=traces_by_account(options),
+        restricted_accounts=restricted_accounts(options),
         server_name=identity.server_name,
     )
 

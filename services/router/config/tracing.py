@@ -20,13 +20,17 @@ def traces_by_account(options: Options) -> Mapping[str, AccountTrace]:
 def install_tracing(
     engine: EngineControl, numbers: AccountNumbers, config: RouterConfig, *, before: Mapping[str, AccountTrace]
 ) -> None:
-    """Install the node's names and the trace destinations that changed. The accounts must already be installed."""
+    """Install the node's names, the accounts that restrict reads, and the trace destinations that changed.
+
+    The accounts must already be installed.
+    """
     system = config.directory.system_account
     engine.set_local_server(
         name=config.server_name,
         cluster=config.templates[ListenerKind.CLIENT].cluster,
         system_account=None if system is None else numbers.number(system),
     )
+    engine.set_restricted_accounts([numbers.number(name) for name in config.restricted_accounts])
     for name in before.keys() | config.traces.keys():
         if (trace := config.traces.get(name)) != before.get(name):
             destination = None if trace is None else (trace.destination.encode(), trace.sampling)

@@ -76,6 +76,7 @@ class RouterConfig(Struct, frozen=True, kw_only=True):
     imports: dict[str, AccountImports]
     server_name: str
     traces: Mapping[str, AccountTrace]
+    restricted_accounts: frozenset[str] = frozenset()
 
     def client_info(self, client: PendingClient, *, account: str, user: str) -> tuple[bytes, bytes, bytes] | None:
         """Return the client info shared with imported services, or None if no import has `share` set."""

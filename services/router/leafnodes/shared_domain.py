@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from services.router.leafnodes.policy import with_denied
 from services.shared.identity.permissions import Permissions
@@ -25,8 +26,10 @@ class LeafConnection(Struct, frozen=True, kw_only=True):
 
     def effective(self, *, opens_incoming: bool = False, opens_outgoing: bool = False) -> Permissions:
         """Return the permissions for the engine to enforce."""
+        # `blocked` separates the domains. It does not forbid reading another domain's buckets through its API.
+        subscribe = self.permissions.subscribe
         return with_denied(
-            self.permissions,
+            replace(self.permissions, read_deny=() if subscribe is None else subscribe.deny),
             incoming=() if opens_incoming else self.blocked,
             outgoing=() if opens_outgoing else self.blocked,
         )

@@ -47,6 +47,7 @@ def validate_options(options: Options) -> None:
         raise ValidationError("fleet account_server needs an operator and a resolver of type full")
     _check_no_auth_user(options.no_auth_user, options)
     _check_system_account(options)
+    _check_restricted_accounts(options)
     if options.websocket is not None and options.websocket.port:
         _check_websocket(options.websocket, options)
     if options.cluster is not None:
@@ -159,6 +160,18 @@ def _check_system_account(options: Options) -> None:
     name = options.system_account
     if name and name != _GLOBAL_ACCOUNT and name not in {account.name for account in options.accounts}:
         raise ValidationError("error resolving system account: account missing")
+
+
+def _check_restricted_accounts(options: Options) -> None:
+    """Reject a misspelled name, which would leave the account unprotected."""
+    if not options.fleet.restrict_reads:
+        return
+    known = {_GLOBAL_ACCOUNT, *(account.name for account in options.accounts)}
+    for name in sorted(options.fleet.restrict_reads - known):
+        if not options.operators.enabled:
+            raise ValidationError(f"fleet restrict_reads names the unknown account {quote(name)}")
+        if not is_public(name, KeyKind.ACCOUNT):
+            raise ValidationError(f"fleet restrict_reads needs public account keys in operator mode, got {quote(name)}")
 
 
 def _check_websocket(websocket: WebsocketOptions, options: Options) -> None:

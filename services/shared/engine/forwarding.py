@@ -52,6 +52,10 @@ class EngineControl:
         """Set the subject and the percentage for traces of messages with a sampled `traceparent`."""
         self._engine.set_trace_destination(account, destination)
 
+    def set_restricted_accounts(self, accounts: Sequence[int]) -> None:
+        """Replace the set of accounts whose stream reads obey subscribe permissions. They must be installed."""
+        self._engine.set_restricted_accounts(accounts)
+
     def set_local_server(self, *, name: str, cluster: str, system_account: int | None) -> None:
         """Describe this node for the identity of JetStream API clients."""
         self._engine.set_local_server(name, cluster, system_account)

@@ -25,6 +25,7 @@ def compile_permissions(permissions: Permissions) -> CompiledPermissions:
         subscribe_allow=_allow(subscribe),
         subscribe_deny=_deny(subscribe),
         responses=None if responses is None else (responses.max_msgs, responses.expires_ns),
+        read_deny=None if permissions.read_deny is None else [entry.encode() for entry in permissions.read_deny],
     )
 
 

@@ -34,3 +34,5 @@ class Permissions(Struct, frozen=True, kw_only=True):
     publish: SubjectPermission | None = None
     subscribe: SubjectPermission | None = None
     responses: ResponsePermission | None = None
+    read_deny: tuple[str, ...] | None = None
+    """Replaces the subscribe deny list where an account restricts stream reads."""

@@ -22,6 +22,7 @@ CASES = [
     (f"fleet {{ routers: 2 }}\n{GATEWAY}", "", "gateways are not supported yet on a node with several routers"),
     ("max_payload: 2, max_pending: 1", "", "max_payload (2) cannot be higher than max_pending (1)"),
     ("system_account: X", "", "account missing"),
+    ("fleet { restrict_reads: [X] }", "", 'restrict_reads names the unknown account "X"'),
     ("no_auth_user: x", "", "users/nkeys are not defined"),
     ("websocket { port: -1 }", "", "websocket requires TLS configuration"),
     ("https_port: -1", "", "TLS cert and key required for HTTPS"),

@@ -92,6 +92,8 @@ class FleetOptions(Struct, frozen=True, kw_only=True):
     """A leafnode's monitoring port also shows the servers behind its hub connection."""
     account_server: AccountServerOptions | None = None
     """The resolver's HTTP listener."""
+    restrict_reads: frozenset[str] = frozenset()
+    """The accounts whose stream reads obey their users' subscribe permissions."""
 
     __repr__ = repr_without("client_token")
 

@@ -36,6 +36,14 @@ def _client_token(entry: Entry) -> str:
     return token
 
 
+def _account_names(entry: Entry) -> frozenset[str]:
+    data = entry.value.data
+    names = [element.data for element in data] if isinstance(data, list) else [data]
+    if not all(isinstance(name, str) for name in names):
+        raise entry.error(f"{entry.key} must be an account name or an array of them")
+    return frozenset(map(str, names))
+
+
 def _pending_bytes_max(entry: Entry) -> int:
     size = integer(entry)
     if size < 0:
@@ -102,6 +110,7 @@ _RULES: Final = table(
     ("client_token", "client_token", _client_token),
     ("auto_finalize", "auto_finalize", boolean),
     ("monitor_hub", "monitor_hub", boolean),
+    ("restrict_reads", "restrict_reads", _account_names),
     ("role_link", "role_link", _role_link),
     ("account_server", "account_server", _account_server),
 )
