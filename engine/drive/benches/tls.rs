@@ -109,9 +109,9 @@ fn measure(name: &str, client_spec: &ClientSpec, authority: &Authority) {
 fn measure_handshakes(authority: &Authority) {
     let server = TlsServer::build(&authority.spec()).unwrap();
     for (name, resumed) in [("full", false), ("resumed", true)] {
-        let config = ClientSpec::new(&TLS13).config(&authority);
+        let config = ClientSpec::new(&TLS13).config(authority);
         report_best(&format!("handshake, TLS 1.3, {name}"), "/s on the server's side", || {
-            let config = if resumed { config.clone() } else { ClientSpec::new(&TLS13).config(&authority) };
+            let config = if resumed { config.clone() } else { ClientSpec::new(&TLS13).config(authority) };
             let mut client = rustls::ClientConnection::new(config, "localhost".try_into().unwrap()).unwrap();
             let mut session = server.accept().unwrap();
             let mut spent = Duration::ZERO;
@@ -131,7 +131,7 @@ fn measure_memory(authority: &Authority) {
     const SESSIONS: usize = 100;
     let server = TlsServer::build(&authority.spec()).unwrap();
     for (name, client_spec) in [("1.2", ClientSpec::new(&TLS12)), ("1.3", ClientSpec::new(&TLS13))] {
-        let config = client_spec.config(&authority);
+        let config = client_spec.config(authority);
         let mut sessions = Vec::with_capacity(SESSIONS);
         let before = LIVE_BYTES.load(Ordering::Relaxed);
         for _ in 0..SESSIONS {
