@@ -22,11 +22,11 @@ from services.router.leafnodes.launcher import LeafnodeLauncher
 from services.router.lifecycle.core import RouterCore
 from services.router.lifecycle.lame_duck import evict_clients
 from services.router.lifecycle.live_config import LiveConfig
-from services.router.lifecycle.pinned_certificates import close_unpinned
 from services.router.lifecycle.shutdown import close_clients
 from services.router.listeners.client_listeners import ClientListeners
 from services.router.listeners.client_setup import ClientSetup
 from services.router.ocsp.service import OcspService
+from services.router.pinned_certificates import close_unpinned
 from services.router.role_links.node_roles import NodeRoles
 from services.router.system.callout_requests import CalloutRequests
 from services.router.system.service import SystemService, Topology
