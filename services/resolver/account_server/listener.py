@@ -13,7 +13,6 @@ from services.resolver.account_server.site import Site
 from services.resolver.account_server.trio_calls import TrioCalls
 from services.shared.config.options.account_server import AccountServerOptions
 from services.shared.net.https import build_tls_context, verify_peers
-from services.shared.net.tls_files import load_roots
 from services.shared.net.web_server import WebServer, build_uvicorn_config
 
 
