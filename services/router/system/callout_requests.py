@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import time
-from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -36,6 +35,21 @@ CALLOUT_TAGS: Final = 1 << 40
 _TOKEN_BYTES: Final = 12
 
 
+class _AccountQueue:
+    """The logins that wait for the service of one account. `waiting` is keyed by reply subject.
+
+    The locks admit one login to the cryptography per scheduler pass, so that other work runs during a burst.
+    """
+
+    def __init__(self, account: int) -> None:
+        self.account = account
+        self.inbox = INBOX_PREFIX + os.urandom(_TOKEN_BYTES).hex()
+        self.pending = 0
+        self.waiting: dict[bytes, trio.MemorySendChannel[bytes]] = {}
+        self.signing = trio.Lock()
+        self.verifying = trio.Lock()
+
+
 class CalloutRequests:
     """The logins of one router that wait for a callout service."""
 
@@ -46,9 +60,7 @@ class CalloutRequests:
         self._log = core.log
         self._config = config
         self._lookup = lookup
-        self._inboxes: dict[int, str] = {}
-        self._waiting: dict[tuple[int, bytes], trio.MemorySendChannel[bytes]] = {}
-        self._pending: Counter[str] = Counter()
+        self._queues: dict[int, _AccountQueue] = {}
 
     async def decide(self, login: Delegate) -> Authorized | Rejected:
         """Ask the service about a login and return the final result."""
@@ -56,62 +68,64 @@ class CalloutRequests:
 
         if login.account not in self._config.directory.accounts:
             return refuse(login, f"No valid account {quote(login.account)} for auth callout request: account missing")
-        if self._pending[login.account] >= PENDING_MAX:
+        queue = self._queue(self._numbers.number(login.account))
+        if queue.pending >= PENDING_MAX:
             return refuse(login, f"Too many pending auth callout requests on account {quote(login.account)}")
-        self._pending[login.account] += 1
+        queue.pending += 1
         try:
-            return await self._ask(login)
+            return await self._ask(login, queue)
         finally:
-            self._pending[login.account] -= 1
+            queue.pending -= 1
 
     def on_message(self, event: Delivery) -> bool:
         """Pass a reply to its login. Return False if the message is for another subscription."""
-        if event.tag != CALLOUT_TAGS + event.account:
+        if event.tag < CALLOUT_TAGS or (queue := self._queues.get(event.tag - CALLOUT_TAGS)) is None:
             return False
-        waiting = self._waiting.pop((event.account, event.subject), None)
+        waiting = queue.waiting.pop(event.subject, None)
         if waiting is not None:
             waiting.send_nowait(event.payload)
         return True
 
-    async def _ask(self, login: Delegate) -> Authorized | Rejected:
-        from services.router.auth.callout.response import NeedsAccount, SentRequest, decide_login, refuse
-        from services.shared.identity.sealing import Sealer
+    async def _ask(self, login: Delegate, queue: _AccountQueue) -> Authorized | Rejected:
+        from services.router.auth.callout.response import NeedsAccount, decide_login, refuse
 
+        inbox = f"{queue.inbox}.{os.urandom(_TOKEN_BYTES).hex()}".encode()
         try:
-            sealer = Sealer(seed=self._identity.xkey_seed, peer=login.xkey) if login.xkey else None
+            async with queue.signing:
+                request = self._send(login, account=queue.account, inbox=inbox)
+                queue.waiting[inbox], replies = trio.open_memory_channel[bytes](1)
+            with trio.fail_after(login.timeout_ns / 1e9):
+                reply = await replies.receive()
         except NkeyError as error:
             return refuse(login, f"Error encrypting auth request claim on account {quote(login.account)}: {error}")
-        user_nkey = public_key(generate(KeyKind.USER, entropy=os.urandom(RAW_BYTES)))
-        request = SentRequest(login=login, user_nkey=user_nkey, server_id=self._identity.server_id, sealer=sealer)
-        reply = await self._exchange(request)
-        if reply is None:
+        except trio.TooSlowError:
             text = f"Authorization callout response not received in time on account {quote(login.account)}"
             return replace(refuse(login, text), event_reason="")
-        result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
+        finally:
+            queue.waiting.pop(inbox, None)
+        async with queue.verifying:
+            result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
         if isinstance(result, NeedsAccount):
             await self._lookup.wait_for(result.account)
-            result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
+            async with queue.verifying:
+                result = decide_login(reply, request, directory=self._config.directory, now_ns=time.time_ns())
         return result.on_failure if isinstance(result, NeedsAccount) else result
 
-    async def _exchange(self, request: SentRequest) -> bytes | None:
-        """Publish the request and return the first reply, or None after the auth timeout."""
-        from services.shared.identity.sealing import NONCE_BYTES
+    def _send(self, login: Delegate, *, account: int, inbox: bytes) -> SentRequest:
+        """Publish a request. Raise NkeyError if the service's xkey is unusable."""
+        from services.router.auth.callout.response import SentRequest
+        from services.shared.identity.sealing import NONCE_BYTES, shared_sealer
 
+        sealer = shared_sealer(seed=self._identity.xkey_seed, peer=login.xkey) if login.xkey else None
+        user_nkey = public_key(generate(KeyKind.USER, entropy=os.urandom(RAW_BYTES)))
+        request = SentRequest(login=login, user_nkey=user_nkey, server_id=self._identity.server_id, sealer=sealer)
         headers, body = b"", self._encode(request)
-        if request.sealer is not None:
+        if sealer is not None:
             headers = f"NATS/1.0\r\nNats-Server-Xkey: {self._identity.xkey}\r\n\r\n".encode()
-            body = request.sealer.seal(body, nonce=os.urandom(NONCE_BYTES))
-        account = self._numbers.number(request.login.account)
-        inbox = f"{self._inbox(account)}.{os.urandom(_TOKEN_BYTES).hex()}".encode()
-        self._waiting[account, inbox], replies = trio.open_memory_channel[bytes](1)
+            body = sealer.seal(body, nonce=os.urandom(NONCE_BYTES))
         # Not through SystemClient, whose trace would log the credentials.
         self._engine.publish([(account, REQUEST_SUBJECT.encode(), inbox, len(headers), headers + body)])
-        try:
-            with trio.move_on_after(request.login.timeout_ns / 1e9):
-                return await replies.receive()
-            return None
-        finally:
-            self._waiting.pop((account, inbox), None)
+        return request
 
     def _encode(self, request: SentRequest) -> bytes:
         from services.router.auth.callout.request import RequestingServer, encode_request
@@ -136,9 +150,9 @@ class CalloutRequests:
             now_ns=time.time_ns(),
         )
 
-    def _inbox(self, account: int) -> str:
-        """Return the prefix of this router's reply subjects in an account, subscribing on first use."""
-        if account not in self._inboxes:
-            prefix = self._inboxes[account] = INBOX_PREFIX + os.urandom(_TOKEN_BYTES).hex()
-            self._engine.subscribe(account=account, subject=f"{prefix}.*".encode(), tag=CALLOUT_TAGS + account)
-        return self._inboxes[account]
+    def _queue(self, account: int) -> _AccountQueue:
+        """Return an account's queue, subscribing to its replies on first use."""
+        if account not in self._queues:
+            queue = self._queues[account] = _AccountQueue(account)
+            self._engine.subscribe(account=account, subject=f"{queue.inbox}.*".encode(), tag=CALLOUT_TAGS + account)
+        return self._queues[account]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 from nacl.exceptions import CryptoError
@@ -43,3 +44,7 @@ class Sealer:
             return self._box.decrypt(sealed[len(_VERSION) :])
         except CryptoError:
             raise NkeyError("the message was changed or sealed with another xkey") from None
+
+
+shared_sealer: Final = lru_cache(maxsize=1024)(Sealer)
+"""Returns a cached `Sealer`, because key agreement costs more than sealing."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -16,17 +17,19 @@ from tests.kit.auth_callout import (
     VIOLATION,
     XKEY,
     CalloutService,
+    OperatorCallout,
     callout_config,
     user_info,
 )
 from tests.kit.clusters import PAIRS, clustered_pair, pair_name, wait_for_delivery
+from tests.kit.deployments import Deployment
 from tests.kit.eventually import eventually
 from tests.kit.gateway_peer import gateway_config, gateway_port
 from tests.kit.leafnode_peer import leaf_peer, leaf_port
 from tests.kit.monitoring import get
 from tests.kit.servers import Server, ServerKind, running_server
 from tests.kit.superclusters import supercluster
-from tests.kit.system_client import system_client
+from tests.kit.system_client import SystemClient, system_client
 
 OURS = ServerKind.NATSFLEET
 SEALED = callout_config(callout=f"xkey: {XKEY.public}")
@@ -108,6 +111,34 @@ async def test_every_router_signs_as_the_node(dial: Dial, login: Dial) -> None:
             routers.add(router)
 
 
+@pytest.mark.parametrize("separate", [False, True], ids=["three routers", "separate roles"])
+async def test_accounts_are_loaded_on_demand_and_expire(fleet: Deployment, dial: Dial, separate: bool) -> None:
+    setup = OperatorCallout()
+    config = setup.config(resolver=f'{{ type: full, dir: "{fleet.folder}/jwt" }}', preload=False)
+    if separate:
+        fleet.start_roles(("router", "resolver"), config)
+    else:
+        fleet.start("router", config + "fleet { routers: 3 }")
+    server = fleet["router"]
+
+    async def push(jwt: str) -> None:
+        system = await SystemClient(await setup.connect(await dial(server), setup.system)).open()
+        assert (await system.request_with_retry("$SYS.REQ.CLAIMS.UPDATE", jwt.encode()))["data"]["code"] == 200
+
+    await push(setup.accounts[setup.auth])
+    await push(setup.accounts[setup.app])
+    service = await CalloutService(await setup.connect(await dial(server), setup.auth)).open()
+    probe, client = await dial(server), await dial(server)
+    while probe.info["client_id"] // CIDS_PER_ROUTER != client.info["client_id"] // CIDS_PER_ROUTER:
+        probe = await dial(server)
+    await wait_for_delivery(await setup.connect(probe, setup.auth), service.client, "probe")
+    request = await service.start_login(client, jwt=setup.sentinel)
+    await service.reply(request, request.response(setup.auth, jwt=request.user_jwt(setup.app)))
+    assert (await user_info(client))["account"] == setup.app.public
+    await push(setup.app_jwt(exp=int(time.time()) + 4))
+    await client.expect_err_and_close("Account Authentication Expired")
+
+
 async def test_reload_keeps_users_until_their_account_is_removed(dial: Dial, login: Dial) -> None:
     leafnodes = 'leafnodes { listen: "127.0.0.1:-1" }\n'
     async with running_server(OURS, config=callout_config(accounts="A {}, B {}") + leafnodes) as server:
@@ -118,12 +149,12 @@ async def test_reload_keeps_users_until_their_account_is_removed(dial: Dial, log
         async with leaf_peer(server) as leaf:
             await leaf.send_connect(user="edge")
             request = await service.next_request()
-            await service.reply(request, request.admit(top={"aud": "A"}))
+            await service.reply(request, request.admit(top={"aud": "B"}))
             await leaf.read_until_pong()
             server.write_config(callout_config(accounts="A { limits { max_payload: 900 } }") + leafnodes)
             server.signal(signal.SIGHUP)
             await removed.expect_err_and_close(VIOLATION)
-            await eventually(lambda: "Permissions or limits changed" in server.log_text(), what="the leafnode to close")
+            await eventually(lambda: "Leafnode connection closed: Authentication Failure" in server.log_text())
         await kept.send(b"PUB news 2\r\nhi\r\nPUB no 0\r\n\r\n")
         await kept.expect(b"MSG news 1 2\r\nhi\r\n")
         await kept.expect_err('Permissions Violation for Publish to "no"')
