@@ -13,7 +13,7 @@ from services.jetstream_node.node import JetStreamNode
 from services.jetstream_node.replicas.leader_migration import migrate_leaders
 from services.jetstream_node.resources import NodeResources, register_accounts
 from services.jetstream_node.role_exit import RoleExit
-from services.jetstream_node.streams.accounts import apply_account_limits, update_accounts
+from services.jetstream_node.streams.accounts import ClusterTrafficWarning, apply_account_limits, update_accounts
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.transport.router_link import RouterLink
 from services.jetstream_node.transport.tags import ANNOUNCEMENT_TAG, REQUEST_TAG
@@ -66,6 +66,8 @@ class JetStreamService:
     def __init__(self, plan: RolePlan, channel: ControlChannel | None, resources: NodeResources) -> None:
         options, log, accounts = plan.options, resources.log, dict[int, Account]()
         update_accounts(accounts, options, resources.numbers)
+        self._cluster_traffic = ClusterTrafficWarning(log)
+        self._cluster_traffic.check(options.accounts)
         self._plan = plan
         self._channel = channel
         self._scope = trio.CancelScope()
@@ -189,6 +191,7 @@ class JetStreamService:
         register_accounts(resources.engine, options, resources.numbers)
         update_accounts(accounts, options, resources.numbers)
         apply_account_limits(accounts.values(), resources.worker)
+        self._cluster_traffic.check(options.accounts)
         self._restrict_reads(restricted_accounts(options))
         self._node.reload(options.jetstream)
         self._subscriptions.update()
@@ -203,6 +206,7 @@ class JetStreamService:
         update_accounts(registry.accounts, subset, resources.numbers)
         accounts = [registry.accounts[resources.numbers.number(account.name)] for account in changed]
         apply_account_limits(accounts, resources.worker)
+        self._cluster_traffic.check(changed)
         unchanged = self._core.lifecycle.restricted_accounts - {account.name for account in changed}
         self._restrict_reads(unchanged | restricted_accounts(subset))
         has_unregistered = len(registry.by_group) < len(self._core.meta.machine.assignments)

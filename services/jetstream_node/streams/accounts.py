@@ -7,8 +7,10 @@ from collections.abc import Iterable
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.validation import REPLICAS_MAX
 from services.shared.accounts.registry import AccountNumbers, jetstream_limits_by_account, system_account
+from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
 from services.shared.engine.streams import StreamWorker
+from services.shared.telemetry.log import Logger
 
 
 def update_accounts(accounts: dict[int, Account], options: Options, numbers: AccountNumbers) -> None:
@@ -31,3 +33,20 @@ def apply_account_limits(accounts: Iterable[Account], worker: StreamWorker) -> N
                 allowed = account.limits_for(tier)
                 memory_bytes, file_bytes = (allowed.max_memory_bytes, allowed.max_file_bytes) if allowed else (0, 0)
                 worker.set_limits(account.number, memory_bytes=memory_bytes, file_bytes=file_bytes, tier=tier)
+
+
+class ClusterTrafficWarning:
+    """Warns once that `cluster_traffic: owner` in an account JWT has no effect."""
+
+    def __init__(self, log: Logger) -> None:
+        self._log = log
+        self._is_logged = False
+
+    def check(self, accounts: Iterable[AccountOptions]) -> None:
+        name = next((item.name for item in accounts if item.claims and item.claims.owns_cluster_traffic), "")
+        if name and not self._is_logged:
+            self._is_logged = True
+            self._log.warn(
+                f'Claim "cluster_traffic" of account [{name}] and any other has no effect: '
+                "all Raft groups share the system account's route"
+            )

@@ -55,6 +55,14 @@ async def test_tuning_options_warn_once() -> None:
         assert re.findall(r'"(\w+)" has no effect', server.log_text()) == ["meta_compact", "other", "cluster_traffic"]
 
 
+async def test_cluster_traffic_claim_warns_once() -> None:
+    operator, system, *others = Issuer("operator"), *(Issuer("account") for _ in range(3))
+    jwts = {account: account_jwt(account, operator, cluster_traffic="owner") for account in (system, *others)}
+    config = JETSTREAM + operator_config(operator, system_account=system.public) + resolver_preload_config(jwts)
+    async with running_server(ServerKind.NATSFLEET, config=config) as server:
+        assert server.log_text().count('Claim "cluster_traffic"') == 1
+
+
 async def test_v2_ack_and_flow_control_subjects(shared_server: StartServer) -> None:
     async with jetstream_client(shared_server(FLAGS)) as js:
         await js.create_stream("S")

@@ -80,6 +80,7 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
             tags=claims.tags,
             expires_s=claims.expires_s,
             not_before_s=claims.not_before_s,
+            owns_cluster_traffic=nats.get("cluster_traffic") == "owner",
             signing_keys=tuple(_signing_keys(get_claim(nats, "signing_keys", list))),
             revocations=parse_revocations(nats),
             disallow_bearer=get_claim(limits, "disallow_bearer", bool),

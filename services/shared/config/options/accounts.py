@@ -81,6 +81,7 @@ class AccountClaims(Struct, frozen=True, kw_only=True):
     expires_s: int = 0
     not_before_s: int = 0
     strict: bool = False
+    owns_cluster_traffic: bool = False
     signing_keys: tuple[SigningKey, ...] = ()
     revocations: Revocations = ()
     disallow_bearer: bool = False
