@@ -73,7 +73,13 @@ class JetStreamNode:
         """Start the node's tasks and begin to form or join the meta group."""
         core = self._core
         events = WorkerEvents(
-            core.meta, core.meta_group, core.leaders, core.reconciler, core.incidents, self._role_exit.halt
+            core.meta,
+            core.meta_group,
+            core.leaders,
+            core.reconciler,
+            core.incidents,
+            core.rotation,
+            self._role_exit.halt,
         )
         notifications = NotificationHandler(
             core.registry, core.lifecycle, core.source_links, core.leaders, nursery, core.resources.log

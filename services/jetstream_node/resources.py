@@ -48,6 +48,7 @@ class NodeResources(Struct, frozen=True, kw_only=True):
     directory: str
     node_file: NodeFile
     keys: FileKeys
+    random_bytes: Callable[[int], bytes]
     memory_bytes: int
     file_bytes: int
     lock_fd: int
@@ -102,7 +103,7 @@ def open_resources(
         backlog_limits=BacklogLimits(
             bytes_max=settings.max_buffered_bytes or None, messages_max=settings.max_buffered_messages or None
         ),
-        keys=[(key.id, key.cipher, key.secret) for key in keys.keys],
+        keys=keys.for_engine(),
     )
     worker.operate(SetMetaId(node_file.meta_id))
     return NodeResources(
@@ -113,6 +114,7 @@ def open_resources(
         directory=directory,
         node_file=node_file,
         keys=keys,
+        random_bytes=random_bytes,
         memory_bytes=int(host_memory_bytes * DEFAULT_LIMIT_FRACTION),
         file_bytes=int(disk_bytes * DEFAULT_LIMIT_FRACTION),
         lock_fd=lock_fd,

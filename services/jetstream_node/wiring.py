@@ -43,6 +43,7 @@ from services.jetstream_node.rpc.handlers import RpcHandlers
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
 from services.jetstream_node.rpc.server import RpcServer
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
+from services.jetstream_node.storage.key_rotation import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.worker_client import WorkerClient
 from services.jetstream_node.streams.capacity import Capacity
@@ -68,6 +69,7 @@ class Core(Struct, frozen=True, kw_only=True):
     registry: Registry
     store: WorkerClient
     meta: MetaStore
+    rotation: KeyRotation
     leaders: LeaderTracker
     nodes: Membership
     meta_group: MetaGroup
@@ -128,7 +130,13 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     def is_idle() -> bool:
         return reconciler.is_idle()
 
-    meta = MetaStore(store, resources.directory, keys=resources.keys, on_change=on_change, can_checkpoint=is_idle)
+    directory, keys = resources.directory, resources.keys
+    rotation = KeyRotation(
+        store, directory, keys, master_key=settings.options.encryption_key, random_bytes=resources.random_bytes, log=log
+    )
+    meta = MetaStore(
+        store, directory, keys=keys, on_change=on_change, can_checkpoint=is_idle, on_format=rotation.on_format
+    )
     usage = UsageExchange(
         store, meta.machine, registry, publisher, node_id=file.node_id, account_id_of=resources.numbers.number
     )
@@ -178,6 +186,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         registry=registry,
         store=store,
         meta=meta,
+        rotation=rotation,
         leaders=leaders,
         nodes=nodes,
         meta_group=meta_group,

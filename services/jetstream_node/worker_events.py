@@ -10,6 +10,7 @@ from services.jetstream_node.meta.entries import MetaEntry
 from services.jetstream_node.meta.state_machine import AssignmentChange
 from services.jetstream_node.monitoring.incidents import IncidentReporter
 from services.jetstream_node.replicas.reconciler import Reconciler
+from services.jetstream_node.storage.key_rotation import KeyRotation
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.shared.engine.operations import Incident
 from services.shared.engine.streams import META
@@ -25,6 +26,7 @@ class WorkerEvents:
         leaders: LeaderTracker,
         reconciler: Reconciler,
         incidents: IncidentReporter,
+        rotation: KeyRotation,
         halt: Callable[[str], None],
     ) -> None:
         self._meta = meta
@@ -32,6 +34,7 @@ class WorkerEvents:
         self._leaders = leaders
         self._reconciler = reconciler
         self._incidents = incidents
+        self._rotation = rotation
         self._halt = halt
 
     def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
@@ -67,6 +70,8 @@ class WorkerEvents:
         match incident.what:
             case "checkpoint_wanted":
                 self._meta.checkpoint()
+            case "reencrypted":
+                self._rotation.retire_earlier_keys()
             case "readable" | "unreadable":
                 self._reconciler.on_readable_change(group, incident.what == "readable")
             case "diverged":

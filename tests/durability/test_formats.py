@@ -10,7 +10,7 @@ from services.shared.files.atomic_write import read_checksummed
 from services.shared.telemetry.release import STORE_FORMAT_MAX
 from tests.durability.format_2_state import CHECKS, PLACES
 from tests.durability.operated import ACCOUNTS, OperatedCluster
-from tests.durability.write_stores import STORES, archive_path
+from tests.durability.write_stores import STORES, archive_path, stores
 from tests.kit.eventually import eventually
 from tests.kit.servers import ServerKind, expect_start_failure
 from tests.kit.tools import Tool
@@ -20,11 +20,12 @@ def unpack(name, folder, version=1):
     subprocess.run(["tar", "-xf", archive_path(version), "-C", folder, "--strip-components=1", name], check=True)
 
 
-@pytest.mark.parametrize("name", STORES)
-@pytest.mark.parametrize("version", range(1, STORE_FORMAT_MAX + 1))
+@pytest.mark.parametrize(
+    ("version", "name"), [(version, name) for version in range(1, STORE_FORMAT_MAX + 1) for name in stores(version)]
+)
 async def test_store_opens(fleet, version, name):
     unpack(name, fleet.folder, version)
-    count, jetstream = STORES[name]
+    count, jetstream = stores(version)[name]
     cluster = OperatedCluster(fleet, count).start(jetstream=jetstream)
     await cluster.wait_healthy()
     async with cluster.client() as js:
@@ -35,7 +36,7 @@ async def test_store_opens(fleet, version, name):
         assert (await js.publish("ORDERS.new"))["seq"] == 22
         for check, place in product(CHECKS if version >= 2 else (), PLACES):
             await check(js, place)
-    assert "quarantine" not in fleet.logs()
+    assert "quarantine" not in fleet.logs() and "failed authentication" not in fleet.logs()
 
 
 @pytest.mark.parametrize("name", ["plain", "cluster"])
@@ -57,12 +58,12 @@ async def test_format_2_features_wait_for_finalize(fleet, name):
     await cluster.start(more="fleet { auto_finalize: true }").wait_healthy()
     async with cluster.client() as js:
         await js.create_stream_when_ready(**timers)
-    await eventually(lambda: stored_version() == 2)
+    await eventually(lambda: stored_version() == STORE_FORMAT_MAX)
     await cluster.check_serving(count=20, deleted=1)
     for node in cluster.names:
         fleet.kill(node)
     await cluster.start().check_serving(count=21, deleted=1)
-    assert stored_version() == 2
+    assert stored_version() == STORE_FORMAT_MAX
 
 
 async def test_durable_sourcing_consumer_allows_a_rollback(fleet):

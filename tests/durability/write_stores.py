@@ -19,6 +19,11 @@ from tests.topology.layouts import Operator
 STORES = {"plain": (1, ""), "encrypted": (1, "key: fixture"), "cluster": (3, "")}
 
 
+def stores(version):
+    """Return the node count and `jetstream` options of each store. Format 3 has a layout for each cipher."""
+    return STORES | ({"aes": (1, "key: fixture, cipher: aes")} if version >= 3 else {})
+
+
 def archive_path(version):
     return Path(__file__).parent / f"stores/format-{version}.tar.xz"
 
@@ -53,12 +58,12 @@ def write_resolver(fleet, options):
 async def main(release, version):
     options = {"wrapper": ["sh", "-c", 'shift; exec "$0" "$@"', release]}
     with tarfile.open(archive_path(version), "w:xz") as archive:
-        for name in (*STORES, "resolver") if version == 1 else STORES:
+        for name in (*STORES, "resolver") if version == 1 else stores(version):
             with tempfile.TemporaryDirectory() as folder:
                 with deployment(ServerKind.NATSFLEET, Path(folder)) as fleet:
                     certificates = set(fleet.folder.iterdir())
-                    if name in STORES:
-                        await write_streams(fleet, *STORES[name], options, version)
+                    if name != "resolver":
+                        await write_streams(fleet, *stores(version)[name], options, version)
                     else:
                         write_resolver(fleet, options)
                 for path in sorted(set(fleet.folder.iterdir()) - certificates):

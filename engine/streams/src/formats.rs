@@ -7,7 +7,8 @@
 pub enum Format {
     /// Written until the operator finalizes the upgrade.
     V1 = 1,
-    /// Adds schedules, dead letters and further replicated consumer state.
+    /// Adds schedules, dead letters and further replicated consumer state. Stored format 3 changes only encryption, and
+    /// uses this version too.
     V2 = 2,
 }
 
@@ -35,6 +36,8 @@ pub const WAL: Magic = Magic { bytes: b"nfwal 01", digits: 2 };
 pub const STATE: Magic = Magic { bytes: b"nfstate1", digits: 1 };
 /// A block of messages.
 pub const BLOCK: Magic = Magic { bytes: b"nfblock1", digits: 1 };
+/// An authenticated encrypted file, which holds one of the above.
+pub const ENCRYPTED: Magic = Magic { bytes: b"nfaead01", digits: 2 };
 
 impl Magic {
     /// Rejects a file with a different version. A one-bit difference counts as corruption unless the file's checksum is

@@ -20,8 +20,8 @@ from services.jetstream_node.schema.stream_config import StreamConfig
 from services.shared.engine.streams import PeerId
 
 FIRST_GROUP: Final = 1
-VERSIONS: Final = (1, 2)
-"""Snapshots have version 2 from stored format 2 on, because release faf2cff checks nothing else."""
+VERSIONS: Final = (1, 2, 3)
+"""A snapshot's version is the stored format, because earlier releases check it before they open any other file."""
 SKIPPED_GROUPS: Final = 1 << 16
 
 

@@ -14,12 +14,13 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.queries import RaftStatus
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.shared.engine.operations import Status
+from services.shared.engine.operations import EncryptionStatus, Status
 from services.shared.engine.streams import META
 from services.shared.process.node_usage import own_usage
 from services.shared.system.reports import (
     ConsumerStatus,
     Disk,
+    Encryption,
     Follower,
     Group,
     JetStreamReport,
@@ -95,6 +96,7 @@ class GroupReporter:
             elections=self._leaders.elections_won,
             cluster_protocol=CLUSTER_PROTOCOL,
             store_format=self._machine.store_format,
+            encryption=msgspec.convert(await self._store.operate(EncryptionStatus()), Encryption),
             process=msgspec.convert(own_usage(), Process | None, from_attributes=True),
             consumers=await self._consumers(options),
         )

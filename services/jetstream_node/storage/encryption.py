@@ -1,7 +1,7 @@
-"""Data keys for encryption at rest (ADR-0027).
+"""Data keys for encryption at rest (ADR-0034).
 
-Data keys are random and are wrapped with the configured key. Rotating that key rewraps them without rewriting any data.
-Changing the key or the cipher also adds a new data key for later writes.
+Data keys are random and are wrapped with the configured key. Changing that key or the cipher rewraps them and adds a
+new data key for later writes. `key_rotation` retires the earlier ones.
 """
 
 from __future__ import annotations
@@ -9,14 +9,19 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
+import msgspec
 from msgspec import Struct
 
 from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.files.atomic_write import CorruptFileError
 from services.shared.telemetry.redaction import repr_without
 
 KEY_BYTES: Final = 32
+AUTHENTICATED_FORMAT: Final = 3
+"""The first stored format in which files are authenticated."""
+_AEADS: Final = {"chachapoly": "chacha20-poly1305", "aes": "aes-256-gcm"}
 _ID_BYTES: Final = 8
 _SALT_BYTES: Final = 16
 _SCRYPT_COST: Final = 1 << 14
@@ -30,26 +35,61 @@ class DecryptionError(Exception):
 
 
 class FileKey(Struct, frozen=True, kw_only=True):
-    """A data key as passed to the engine. `cipher` uses the names of the configuration file."""
+    """A data key. `cipher` uses the names of the configuration file."""
+
+    id: int
+    cipher: str
+    secret: bytes
+    is_authenticated: bool = False
+
+    __repr__ = repr_without("secret")
+
+
+class EngineKey(NamedTuple):
+    """A data key as passed to the engine, whose cipher names also tell whether it is authenticated."""
 
     id: int
     cipher: str
     secret: bytes
 
-    __repr__ = repr_without("secret")
+
+class _KeyRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A data key as stored. Releases before format 3 ignore `authenticated`, and stop at the meta state's version."""
+
+    id: int
+    cipher: str
+    secret: str
+    authenticated: bool = False
+
+
+class _WrappedKeys(Struct, frozen=True, kw_only=True):
+    salt: str
+    keys: str
+
+
+class _Envelope(Struct, frozen=True, kw_only=True):
+    key: int
+    text: str
 
 
 class FileKeys:
     """A node's data keys. The last one is used for new writes; with no keys, nothing is encrypted.
 
-    `encrypt` and `decrypt` serve the control plane's small files. Files written before encryption was enabled stay
-    readable.
+    A store's first key is unauthenticated. Plaintext files are accepted until that key is retired, which happens once
+    every file has been rewritten. `encrypt` and `decrypt` serve the control plane's small files.
     """
 
     __slots__ = ("keys",)
 
     def __init__(self, keys: tuple[FileKey, ...] = ()) -> None:
         self.keys = keys
+
+    def for_engine(self) -> list[EngineKey]:
+        """Return the keys with the engine's names for their ciphers."""
+        return [
+            EngineKey(key.id, _AEADS[key.cipher] if key.is_authenticated else key.cipher, key.secret)
+            for key in self.keys
+        ]
 
     def encrypt(self, text: str) -> str:
         """Encrypt a string with the current key, or return it unchanged if there is none."""
@@ -59,14 +99,26 @@ class FileKeys:
         return json.dumps({"key": key.id, "text": _seal(_derive_meta_key(key), text).hex()})
 
     def decrypt(self, text: str) -> str:
-        """Reverse `encrypt`. Raise DecryptionError if the key is missing or wrong."""
+        """Reverse `encrypt`. Raise DecryptionError if the key is missing, and CorruptFileError if `text` was changed."""
+        failure = CorruptFileError("the meta state failed authentication: it was modified or damaged")
         if not text.startswith(_ENCRYPTED_PREFIX):
+            if self.keys and self.keys[0].is_authenticated:
+                raise failure
             return text
-        envelope = json.loads(text)
-        for key in self.keys:
-            if key.id == envelope["key"]:
-                return _unseal(_derive_meta_key(key), bytes.fromhex(envelope["text"]))
+        try:
+            envelope = msgspec.json.decode(text, type=_Envelope)
+            for key in self.keys:
+                if key.id == envelope.key:
+                    return _unseal(_derive_meta_key(key), bytes.fromhex(envelope.text))
+        except (DecryptionError, ValueError):
+            raise failure from None
         raise DecryptionError("the meta state is encrypted with a key that is missing from keys.json")
+
+
+def new_key(cipher: str, *, is_authenticated: bool, random_bytes: Callable[[int], bytes]) -> FileKey:
+    """Generate a data key."""
+    key_id = int.from_bytes(random_bytes(_ID_BYTES))
+    return FileKey(id=key_id, cipher=cipher, secret=random_bytes(KEY_BYTES), is_authenticated=is_authenticated)
 
 
 def open_keys(
@@ -76,7 +128,7 @@ def open_keys(
 
     Return them with the new key file contents, or with None if `stored` is current.
 
-    Raise DecryptionError if the configured key is missing or wrong.
+    Raise DecryptionError if the configured key is missing or wrong, or if `stored` was changed.
     """
     if not options.encryption_key:
         if stored is not None:
@@ -85,28 +137,44 @@ def open_keys(
     keys: tuple[FileKey, ...] = ()
     master_key = options.encryption_key
     if stored is not None:
-        keys, master_key = _unwrap_keys(json.loads(stored), options)
+        keys, master_key = unwrap_keys(stored, options)
     if keys and master_key == options.encryption_key and keys[-1].cipher == options.cipher:
         return FileKeys(keys), None
-    keys += (
-        FileKey(id=int.from_bytes(random_bytes(_ID_BYTES)), cipher=options.cipher, secret=random_bytes(KEY_BYTES)),
-    )
+    is_authenticated = bool(keys) and keys[-1].is_authenticated
+    keys += (new_key(options.cipher, is_authenticated=is_authenticated, random_bytes=random_bytes),)
+    return FileKeys(keys), wrap_keys(keys, options.encryption_key, random_bytes=random_bytes)
+
+
+def wrap_keys(keys: tuple[FileKey, ...], master_key: str, *, random_bytes: Callable[[int], bytes]) -> str:
+    """Return the key file contents."""
     salt = random_bytes(_SALT_BYTES)
-    records = json.dumps([{"id": key.id, "cipher": key.cipher, "secret": key.secret.hex()} for key in keys])
-    ciphertext = _seal(_derive_wrapping_key(options.encryption_key, salt), records)
-    return FileKeys(keys), json.dumps({"salt": salt.hex(), "keys": ciphertext.hex()})
+    records = [
+        _KeyRecord(id=key.id, cipher=key.cipher, secret=key.secret.hex(), authenticated=key.is_authenticated)
+        for key in keys
+    ]
+    ciphertext = _seal(_derive_wrapping_key(master_key, salt), msgspec.json.encode(records).decode())
+    return msgspec.json.encode(_WrappedKeys(salt=salt.hex(), keys=ciphertext.hex())).decode()
 
 
-def _unwrap_keys(stored: dict[str, str], options: JetStreamOptions) -> tuple[tuple[FileKey, ...], str]:
+def unwrap_keys(stored: str, options: JetStreamOptions) -> tuple[tuple[FileKey, ...], str]:
     """Return the stored data keys and the configured key that unwrapped them."""
-    salt, ciphertext = bytes.fromhex(stored["salt"]), bytes.fromhex(stored["keys"])
+    try:
+        wrapped = msgspec.json.decode(stored, type=_WrappedKeys)
+        salt, ciphertext = bytes.fromhex(wrapped.salt), bytes.fromhex(wrapped.keys)
+    except ValueError as error:
+        raise DecryptionError(f"the store's key file is malformed: {error}") from None
     for key in filter(None, (options.encryption_key, options.previous_encryption_key)):
         try:
-            records = json.loads(_unseal(_derive_wrapping_key(key, salt), ciphertext))
+            records = msgspec.json.decode(_unseal(_derive_wrapping_key(key, salt), ciphertext), type=list[_KeyRecord])
         except DecryptionError:
             continue
         return tuple(
-            FileKey(id=record["id"], cipher=record["cipher"], secret=bytes.fromhex(record["secret"]))
+            FileKey(
+                id=record.id,
+                cipher=record.cipher,
+                secret=bytes.fromhex(record.secret),
+                is_authenticated=record.authenticated,
+            )
             for record in records
         ), key
     raise DecryptionError("the store's encryption key does not match the configured key")

@@ -42,8 +42,19 @@ def read_meta_state(directory: str, keys: FileKeys) -> MetaStateMachine:
     return machine
 
 
+def reencrypt_meta_state(directory: str, keys: FileKeys) -> None:
+    """Rewrite the checkpoint with the current key. May raise OSError."""
+    path = os.path.join(directory, FILE)
+    with suppress(CorruptFileError, DecryptionError):  # no key reads it, and the next checkpoint replaces it
+        if (text := read_checksummed(path)) is not None:
+            write_checksummed(path, keys.encrypt(keys.decrypt(text)))
+
+
 class MetaStore:
-    """The persistent meta state. `on_change` receives each stream change in log order."""
+    """The persistent meta state. `on_change` receives each stream change in log order.
+
+    `on_format` receives the format that the checkpoint is marked with, after which older releases refuse the store.
+    """
 
     def __init__(
         self,
@@ -53,11 +64,13 @@ class MetaStore:
         keys: FileKeys,
         on_change: Callable[[AssignmentChange], None],
         can_checkpoint: Callable[[], bool],
+        on_format: Callable[[int], None] = lambda version: None,
     ) -> None:
         self._store = store
         self._keys = keys
         self._path = os.path.join(directory, FILE)
         self._on_change = on_change
+        self._on_format = on_format
         self._checkpoint_index = 0
         self._removed: tuple[int, ...] = ()
         self._worker_format = 1
@@ -77,6 +90,7 @@ class MetaStore:
         """
         try:
             text = None if discard else read_checksummed(self._path)
+            text = None if text is None else self._keys.decrypt(text)
         except CorruptFileError as error:
             if not clustered:
                 raise
@@ -85,7 +99,7 @@ class MetaStore:
                 f"JetStream: {error}. The meta state will be recovered from peers; the file was moved to {quarantine_path}"
             )
         if text is not None:
-            self._file_format = self.machine.restore(self._keys.decrypt(text))
+            self._file_format = self.machine.restore(text)
             if problem := self.format_problem():
                 raise ValueError(problem)
             self._checkpoint_index = self.machine.applied
@@ -145,6 +159,7 @@ class MetaStore:
         fsync_directory(os.path.dirname(self._path))
 
     def _sync_worker(self) -> None:
+        self._on_format(self._file_format)
         if (removed := tuple(self.machine.removed)) != self._removed:
             self._removed = removed
             self._store.operate_nowait(SetRemoved(removed))

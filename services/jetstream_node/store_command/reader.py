@@ -19,7 +19,7 @@ from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.directory import DIRECTORY, STREAMS, check_foreign_streams, list_quarantined
-from services.jetstream_node.storage.encryption import FileKeys, open_keys
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, unwrap_keys
 from services.jetstream_node.storage.key_files import FILES as KEY_FILES
 from services.jetstream_node.storage.meta_store import read_meta_state
 from services.jetstream_node.storage.node_file import FILE as NODE_FILE
@@ -62,10 +62,9 @@ class StoreReader:
     def __init__(self, directory: str, settings: JetStreamOptions) -> None:
         self._directory = directory
         self._findings: list[str] = []
-        stored = [self._read(name) for name in KEY_FILES]
-        keys = open_keys(next(filter(None, stored)), settings, random_bytes=bytes)[0] if any(stored) else FileKeys()
+        keys = self._read_keys(settings)
         self._node = parse_node_file(text).node_id if (text := self._read(NODE_FILE)) else LEGACY_NODE_ID
-        self._store = OfflineStore(directory, self._node, [(key.id, key.cipher, key.secret) for key in keys.keys])
+        self._store = OfflineStore(directory, self._node, keys.for_engine())
         try:
             self._machine = read_meta_state(directory, keys)
         except CorruptFileError as error:
@@ -73,6 +72,20 @@ class StoreReader:
             self._findings.append(str(error))
         for index, data in self._store.meta_entries(self._machine.applied):
             self._machine.apply(index, decode_entry(json.loads(data)))
+
+    def _read_keys(self, settings: JetStreamOptions) -> FileKeys:
+        keys, rejected = FileKeys(), {}
+        for name in KEY_FILES:
+            try:
+                if stored := self._read(name):
+                    unwrapped, _ = unwrap_keys(stored, settings)
+                    keys.keys = keys.keys or unwrapped
+            except DecryptionError as error:
+                rejected[name] = error
+        if rejected and not keys.keys:
+            raise next(iter(rejected.values()))
+        self._findings += [f"{name} failed authentication" for name in rejected]
+        return keys
 
     def _read(self, name: str) -> str | None:
         try:

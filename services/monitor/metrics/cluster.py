@@ -28,11 +28,20 @@ def collect_router_metrics(report: RouterReport) -> Iterator[Metric]:
 def collect_replication_metrics(report: JetStreamReport) -> Iterator[Metric]:
     """Yield the metrics derived from a `GROUPZ` report."""
     yield from _collect_disk(report.disk)
+    encryption = report.encryption
     for name, help_text, value in (
         ("storage_failing", "1 if the disk is full or writes are failing.", bool(report.storage_error)),
         ("store_format", "Finalized store format version.", report.store_format),
+        ("encryption_pending", "1 until all files are authenticated under the current key.", encryption.is_pending),
+        ("encryption_pending_streams", "Streams whose files remain to be rewritten.", encryption.streams_pending),
     ):
         yield build_metric("gauge", f"natsfleet_jetstream_{name}", help_text, [(NO_LABELS, value)])
+    yield build_metric(
+        "counter",
+        "natsfleet_jetstream_authentication_failures_total",
+        "Encrypted files that failed authentication.",
+        [(NO_LABELS, encryption.authentication_failures)],
+    )
     elections = [(NO_LABELS, report.elections)]
     yield build_metric("counter", "natsfleet_jetstream_elections_total", "Raft elections won by this node.", elections)
     stale = [({"reason": "no-leader"}, report.reads.no_leader), ({"reason": "mirror"}, report.reads.mirror)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
@@ -43,6 +43,24 @@ class SetFormat(Operation, frozen=True):
     """Set the stored format in which leaders propose entries."""
 
     version: int
+
+
+class NewKey(NamedTuple):
+    """A data key with the engine's name for its cipher, and the bytes of its secret."""
+
+    id: int
+    cipher: str
+    secret: list[int]
+
+
+class SetKeys(Operation, frozen=True):
+    """Replace the data keys. Files are rewritten with the last one, and the incident `reencrypted` reports the end."""
+
+    keys: list[NewKey]
+
+
+class EncryptionStatus(Operation, frozen=True):
+    """Get the progress of that rewrite and the number of files that failed authentication."""
 
 
 class SetMetaId(Operation, frozen=True):
@@ -120,6 +138,7 @@ class Incident(msgspec.Struct, frozen=True):
         "replicas_differ",
         "unknown_format",
         "checkpoint_wanted",
+        "reencrypted",
         "readable",
         "unreadable",
     ]

@@ -117,6 +117,14 @@ class ConsumerStatus(msgspec.Struct, frozen=True):
     stuck_since: str = ""
 
 
+class Encryption(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of encryption at rest. `is_pending` is set until all files are authenticated under the current key."""
+
+    is_pending: bool = False
+    streams_pending: int = 0
+    authentication_failures: int = 0
+
+
 class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     """The response to `GROUPZ`."""
 
@@ -131,6 +139,7 @@ class JetStreamReport(msgspec.Struct, frozen=True, kw_only=True):
     elections: int = 0
     cluster_protocol: int = 0
     store_format: int = 0
+    encryption: Encryption = Encryption()
     process: Process | None = None
     consumers: list[ConsumerStatus] = []
     """Consumers of the requested stream, if this node is its leader."""

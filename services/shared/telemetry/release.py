@@ -15,7 +15,7 @@ PRODUCT: Final = "natsfleet"
 PRODUCT_VERSION: Final = "0.1.0"
 """natsfleet's version. A test checks it against the package metadata."""
 
-STORE_FORMAT_MAX: Final = 2
+STORE_FORMAT_MAX: Final = 3
 """The newest stored format that this build can read (docs/formats.md)."""
 
 SERVER_PROGRAM: Final = "nats-server"

@@ -111,6 +111,7 @@ class Node:
             directory=str(self._directory),
             node_file=self._file(),
             keys=FileKeys(),
+            random_bytes=bytes,
             memory_bytes=CAPACITY_BYTES,
             file_bytes=CAPACITY_BYTES,
             lock_fd=0,

@@ -1,5 +1,6 @@
-//! Background work on the store: checkpoints, disk space and scrubbing.
+//! Background work on the store: checkpoints, disk space, re-encryption and scrubbing.
 
 pub(crate) mod checkpoints;
 pub(crate) mod disk_space;
+pub(crate) mod reencryption;
 pub(crate) mod scrub;

@@ -1,7 +1,9 @@
 //! A stream's block and state files, on disk or in memory.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -9,12 +11,17 @@ use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
 
-use super::encryption::{EncryptedFile, Keys};
+use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
+use super::erase_journal;
 use super::file_cache::{FileCache, FileKey};
 use crate::sys::lock;
 
 const DIRECTORY_MODE: u32 = 0o700;
-const FILE_MODE: u32 = 0o600;
+pub(super) const FILE_MODE: u32 = 0o600;
+/// A smaller read than this costs the same. A larger one would often decrypt a second frame.
+const AUTHENTICATED_READ_BYTES: usize = 256;
+const PAGE_BYTES: usize = 4 << 10;
+const TEMP_SUFFIX: &str = ".new";
 
 /// The storage backend of a stream.
 #[derive(Debug)]
@@ -29,16 +36,20 @@ pub(crate) enum StreamFiles {
 #[derive(Debug)]
 pub(crate) struct BlockFiles {
     directory: PathBuf,
+    group: u32,
     keys: Keys,
     open: Arc<Mutex<FileCache>>,
     number: u64,
     is_writable: bool,
+    /// Erased ranges of authenticated files. They are written by the next `sync`, because that takes a journal.
+    erased: BTreeMap<FileName, Vec<Range<u64>>>,
 }
 
 fn to_storage_error(error: &io::Error) -> StorageError {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StorageError::Full,
         io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => StorageError::Missing,
+        io::ErrorKind::Unsupported => StorageError::Unavailable(error.to_string()),
         // File systems return these for a bad sector or a checksum failure.
         _ if matches!(error.raw_os_error(), None | Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN)) => {
             StorageError::Failed(error.to_string())
@@ -53,8 +64,8 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
 }
 
 /// Starts asynchronous writeback, so that a later fsync does not stall on many megabytes.
-fn start_writeback(file: &File, offset: u64, bytes: usize) {
-    let (Ok(offset), Ok(bytes)) = (libc::off64_t::try_from(offset), libc::off64_t::try_from(bytes)) else { return };
+fn start_writeback(file: &File, range: Range<u64>) {
+    let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) else { return };
     // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers. Errors are left to the later
     // fsync.
     unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
@@ -65,6 +76,12 @@ pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)
 }
 
+/// Returns the group ID with which the name of a stream's directory starts, also in staging and in quarantine.
+fn group_of(directory: &Path) -> u32 {
+    let name = directory.file_name().and_then(|name| name.to_str());
+    name.and_then(|name| name.split(['.', '-']).next()?.parse().ok()).unwrap_or(0)
+}
+
 impl BlockFiles {
     /// Opens the directory, creating it if necessary.
     pub(crate) fn open(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
@@ -73,12 +90,28 @@ impl BlockFiles {
             sync_directory(parent)?;
         }
         let number = lock(open).next_id();
-        Ok(Self { directory, keys, open: Arc::clone(open), number, is_writable: true })
+        let mut files = Self::read_only(directory, keys);
+        (files.open, files.number, files.is_writable) = (Arc::clone(open), number, true);
+        if files.keys.is_authenticated() {
+            erase_journal::replay(&files.directory, |name| files.open_file(name, false))?;
+        }
+        Ok(files)
     }
 
     /// Opens the directory read-only.
     pub(crate) fn read_only(directory: PathBuf, keys: Keys) -> Self {
-        Self { directory, keys, open: Arc::default(), number: 0, is_writable: false }
+        let (group, erased) = (group_of(&directory), BTreeMap::new());
+        Self { directory, group, keys, open: Arc::default(), number: 0, is_writable: false, erased }
+    }
+
+    fn wrap(&self, file: File, name: FileName) -> io::Result<EncryptedFile> {
+        EncryptedFile::new(file, FileId::Stream { group: self.group, name }, &self.keys)
+    }
+
+    fn open_file(&self, name: FileName, create: bool) -> io::Result<EncryptedFile> {
+        let mut options = OpenOptions::new();
+        options.read(true).write(self.is_writable).create(create).mode(FILE_MODE);
+        self.wrap(options.open(self.directory.join(name.to_string()))?, name)
     }
 
     /// Runs `action` on a file, creating the file if `create` is set.
@@ -88,13 +121,8 @@ impl BlockFiles {
         create: bool,
         action: impl FnOnce(&mut EncryptedFile) -> io::Result<T>,
     ) -> Result<T, StorageError> {
-        let open = || {
-            let mut options = OpenOptions::new();
-            options.read(true).write(self.is_writable).create(create).mode(FILE_MODE);
-            EncryptedFile::new(options.open(self.directory.join(name.to_string()))?, &self.keys)
-        };
         lock(&self.open)
-            .get(FileKey(self.number, name), open)
+            .get(FileKey(self.number, name), || self.open_file(name, create))
             .and_then(action)
             .map_err(|error| to_storage_error(&error))
     }
@@ -103,16 +131,18 @@ impl BlockFiles {
         lock(&self.open).close(FileKey(self.number, name));
     }
 
-    /// Replaces a file by writing a temporary file and renaming it. On a full disk, a state file is overwritten in
-    /// place instead; the other state file stays valid meanwhile.
-    fn replace_file(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
-        let (path, temp_path) = (self.directory.join(name.to_string()), self.directory.join(format!("{name}.new")));
+    /// Replaces a file by writing a temporary file and renaming it. On a full disk, it is overwritten in place instead
+    /// if `may_overwrite` is set.
+    fn replace_file(&self, name: FileName, bytes: &[u8], may_overwrite: bool) -> io::Result<()> {
+        let path = self.directory.join(name.to_string());
+        let temp_path = self.directory.join(format!("{name}{TEMP_SUFFIX}"));
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).mode(FILE_MODE);
         let put = |file: File| {
-            let mut content = EncryptedFile::new(file, &self.keys)?;
-            content.write(0, bytes)?;
-            content.set_length(bytes.len() as u64)?;
+            let mut content = self.wrap(file, name)?;
+            content.start_anew()?;
+            let written = content.write(0, bytes)?;
+            content.file().set_len(written.end)?;
             content.file().sync_data()
         };
         let written = options.clone().truncate(true).open(&temp_path).and_then(put);
@@ -121,13 +151,54 @@ impl BlockFiles {
             Err(error) => {
                 // Free the space of the partial file.
                 let _removed = fs::remove_file(&temp_path);
-                if error.kind() != io::ErrorKind::StorageFull || !matches!(name, FileName::State(_)) {
+                if error.kind() != io::ErrorKind::StorageFull || !may_overwrite {
                     return Err(error);
                 }
                 options.truncate(false).open(&path).and_then(put)?;
             }
         }
         sync_directory(&self.directory)
+    }
+
+    /// Zeroes the erased ranges in `bytes`, which were read at `offset`.
+    fn hide_erased(&self, name: FileName, offset: u64, bytes: &mut [u8]) {
+        let end = offset + bytes.len() as u64;
+        for range in self.erased.get(&name).into_iter().flatten() {
+            let [from, to] = [range.start, range.end].map(|at| (at.clamp(offset, end) - offset) as usize);
+            bytes[from..to].fill(0);
+        }
+    }
+
+    /// Returns the files that are plaintext or under an earlier key, and removes temporary files left by a crash.
+    pub(crate) fn files_to_rewrite(&self) -> io::Result<Vec<FileName>> {
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&self.directory)? {
+            let entry = entry?;
+            let text = entry.file_name().to_string_lossy().into_owned();
+            match FileName::parse(&text) {
+                Some(name) if self.open_file(name, false)?.needs_rewrite() => names.push(name),
+                None if text.ends_with(TEMP_SUFFIX) => fs::remove_file(entry.path())?,
+                _ => {}
+            }
+        }
+        // Removed files must not come back once their key is retired.
+        sync_directory(&self.directory).map(|()| names)
+    }
+
+    /// Atomically replaces a file, if it still exists, with a copy under the current key. Damaged records stay damaged.
+    pub(crate) fn rewrite(&self, name: FileName) -> io::Result<()> {
+        let content = match self.open_file(name, false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            content => content?,
+        };
+        if !content.needs_rewrite() {
+            return Ok(());
+        }
+        let mut bytes = vec![0; content.length()? as usize];
+        content.salvage(0, &mut bytes)?;
+        // The stream that uses the directory has its own handle.
+        lock(&self.open).close_named(name);
+        self.replace_file(name, &bytes, false)
     }
 }
 
@@ -139,35 +210,73 @@ impl Drop for BlockFiles {
 
 impl BlockStorage for BlockFiles {
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        let has_data = |file: &mut EncryptedFile| Ok(file.file().metadata()?.len() > 0);
+        if offset == 0 && self.keys.is_authenticated() && self.with_file(name, true, has_data)? {
+            // A new header makes the old content unreadable, which must not happen before the new one is durable.
+            return self.replace(name, bytes);
+        }
         self.with_file(name, true, |file| {
-            file.write(offset, bytes)?;
-            start_writeback(file.file(), file.data_offset() + offset, bytes.len());
+            if offset == 0 {
+                file.start_anew()?;
+            }
+            let written = file.write(offset, bytes)?;
+            start_writeback(file.file(), written);
             Ok(())
         })
     }
 
     fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
-        self.with_file(name, false, |file| match file.read(offset, into)? {
+        self.with_file(name, false, |file| file.read_exact(offset, into))?;
+        self.hide_erased(name, offset, into);
+        Ok(())
+    }
+
+    fn read_bytes_min(&self) -> usize {
+        if self.keys.is_authenticated() {
+            AUTHENTICATED_READ_BYTES
+        } else {
+            PAGE_BYTES
+        }
+    }
+
+    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.with_file(name, false, |file| match file.salvage(offset, into)? {
             read if read == into.len() => Ok(()),
+            // A damaged last frame cannot be told from the end of the file.
+            read if file.is_authenticated() => fill_random(&mut into[read..]),
             _ => Err(io::ErrorKind::UnexpectedEof.into()),
-        })
+        })?;
+        self.hide_erased(name, offset, into);
+        Ok(())
     }
 
     fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
-        self.with_file(name, false, |file| file.zero_range(offset, bytes))
+        if !self.with_file(name, false, |file| Ok(file.is_authenticated()))? {
+            return self.with_file(name, false, |file| file.zero_range(offset, bytes));
+        }
+        self.erased.entry(name).or_default().push(offset..offset + bytes as u64);
+        Ok(())
     }
 
     fn sync(&mut self, name: FileName) -> Result<(), StorageError> {
-        self.with_file(name, false, |file| file.file().sync_data())?;
+        self.with_file(name, false, |file| match self.erased.get(&name) {
+            Some(ranges) => erase_journal::erase(&self.directory, name, file, ranges),
+            None => file.file().sync_data(),
+        })?;
+        self.erased.remove(&name);
         sync_directory(&self.directory).map_err(|error| to_storage_error(&error))
     }
 
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
         self.close_cached(name);
-        self.replace_file(name, bytes).map_err(|error| to_storage_error(&error))
+        // The other state file stays valid while one is overwritten.
+        self.replace_file(name, bytes, matches!(name, FileName::State(_))).map_err(|error| to_storage_error(&error))
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
+        if self.erased.remove(&name).is_some() {
+            self.with_file(name, false, EncryptedFile::destroy)?;
+        }
         self.close_cached(name);
         match fs::remove_file(self.directory.join(name.to_string())) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(to_storage_error(&error)),
@@ -181,7 +290,7 @@ impl BlockStorage for BlockFiles {
             let entry = entry.map_err(|error| to_storage_error(&error))?;
             if let Some(name) = entry.file_name().to_str().and_then(FileName::parse) {
                 let length = match self.keys.is_enabled() {
-                    true => File::open(entry.path()).and_then(|file| EncryptedFile::new(file, &self.keys)?.length()),
+                    true => self.open_file(name, false).and_then(|file| file.length()),
                     false => entry.metadata().map(|metadata| metadata.len()),
                 };
                 found.push((name, length.map_err(|error| to_storage_error(&error))?));
@@ -209,6 +318,20 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.read(name, offset, into),
             Self::Disk(files) => files.read(name, offset, into),
+        }
+    }
+
+    fn read_bytes_min(&self) -> usize {
+        match self {
+            Self::Memory(files) => files.read_bytes_min(),
+            Self::Disk(files) => files.read_bytes_min(),
+        }
+    }
+
+    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        match self {
+            Self::Memory(files) => files.salvage(name, offset, into),
+            Self::Disk(files) => files.salvage(name, offset, into),
         }
     }
 

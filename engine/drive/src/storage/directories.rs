@@ -79,6 +79,13 @@ impl StreamDirs {
         Ok(())
     }
 
+    /// Opens those of a stream's directories that exist, and leaves an interrupted replacement as it is.
+    pub(crate) fn open_existing(&self, group: u32) -> io::Result<Vec<BlockFiles>> {
+        let existing =
+            [self.path(group), self.former(group), self.incoming(group)].into_iter().filter(|path| path.is_dir());
+        existing.map(|path| BlockFiles::open(path, self.keys.clone(), &self.open)).collect()
+    }
+
     /// Removes a partly received snapshot.
     pub(crate) fn abort_snapshot(&self, group: u32) {
         // Leftovers are removed by the next snapshot or restart.

@@ -84,6 +84,11 @@ impl FileCache {
         self.files.remove(&key);
     }
 
+    /// Closes the files with this name in all directories.
+    pub(crate) fn close_named(&mut self, name: FileName) {
+        self.files.retain(|key, _| key.1 != name);
+    }
+
     pub(crate) fn close_directory(&mut self, number: u64) {
         let all = FileKey(number, FileName::Block(0))..FileKey(number + 1, FileName::Block(0));
         let keys: Vec<FileKey> = self.files.range(all).map(|(key, _)| *key).collect();

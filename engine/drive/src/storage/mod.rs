@@ -3,6 +3,7 @@
 pub(crate) mod block_files;
 pub(crate) mod directories;
 pub mod encryption;
+mod erase_journal;
 pub(crate) mod file_cache;
 pub(crate) mod latency;
 pub mod offline;

@@ -11,7 +11,7 @@ use natsfleet_streams::stream::{Effects, Stream, StreamConfig, StreamSetup};
 use natsfleet_streams::wal::{FileError, WalFiles};
 
 use super::block_files::BlockFiles;
-use super::encryption::{EncryptedFile, Keys};
+use super::encryption::{EncryptedFile, FileId, Keys};
 use super::wal::{describe_corruption, META};
 use super::wal_files::{list_segments, segment_path};
 
@@ -21,11 +21,25 @@ struct ReadOnlyWal {
     keys: Keys,
 }
 
+impl ReadOnlyWal {
+    fn with_segment<T>(
+        &self,
+        segment: u64,
+        action: impl FnOnce(EncryptedFile) -> io::Result<T>,
+    ) -> Result<T, FileError> {
+        let file = File::open(segment_path(&self.directory, segment));
+        let content = file.and_then(|file| EncryptedFile::new(file, FileId::Segment(segment), &self.keys));
+        content.and_then(action).map_err(|error| FileError::Other(error.to_string()))
+    }
+}
+
 impl WalFiles for ReadOnlyWal {
     fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
-        let file = File::open(segment_path(&self.directory, segment));
-        let read = file.and_then(|file| EncryptedFile::new(file, &self.keys)?.read(offset, into));
-        read.map_err(|error| FileError::Other(error.to_string()))
+        self.with_segment(segment, |content| content.salvage(offset, into))
+    }
+
+    fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
+        self.with_segment(segment, |content| content.unreadable_bytes())
     }
 
     fn list(&mut self) -> Result<Vec<u64>, FileError> {
@@ -68,6 +82,10 @@ impl BlockStorage for Overlay {
 
     fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
         self.new.read(name, offset, into).or_else(|_| self.disk.read(name, offset, into))
+    }
+
+    fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
+        self.new.read(name, offset, into).or_else(|_| self.disk.salvage(name, offset, into))
     }
 
     fn erase(&mut self, _: FileName, _: u64, _: usize) -> Result<(), StorageError> {
@@ -116,6 +134,7 @@ impl OfflineStore {
 
     /// Returns the corruption found since the last call.
     pub fn take_findings(&mut self) -> Vec<String> {
+        self.findings.extend(self.keys.take_failures());
         std::mem::take(&mut self.findings)
     }
 

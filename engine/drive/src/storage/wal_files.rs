@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use natsfleet_streams::wal::{FileError, WalFiles};
 
-use super::encryption::{EncryptedFile, Keys};
+use super::encryption::{EncryptedFile, FileId, Keys};
 use super::latency::Histogram;
 use super::reserve::{allocate, DiskSize, Reserve};
 
@@ -31,8 +31,9 @@ const TRUNCATE_DIVISOR: u64 = 2;
 #[derive(Debug)]
 struct Segment {
     content: EncryptedFile,
+    /// The size of the file.
     bytes: u64,
-    /// End of the region that has been written or zero-filled.
+    /// End of the region of the file that has been written or zero-filled.
     filled: u64,
 }
 
@@ -72,10 +73,10 @@ impl WalDir {
             if !entry.file_name().to_string_lossy().ends_with(".spare") {
                 continue;
             }
-            if keys.is_enabled()
-                && !EncryptedFile::new(File::open(entry.path())?, &keys).is_ok_and(|old| old.is_encrypted())
-            {
-                // The spare holds plaintext from before encryption was enabled.
+            let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok()).unwrap_or(0);
+            let spare = EncryptedFile::new(File::open(entry.path())?, FileId::Segment(number), &keys);
+            if !spare.is_ok_and(|spare| spare.is_current()) {
+                // The spare holds plaintext, or data under an earlier key.
                 fs::remove_file(entry.path())?;
                 continue;
             }
@@ -106,7 +107,17 @@ impl WalDir {
         self.reserve.as_ref()?.disk()
     }
 
-    fn remove_spares(&mut self) {
+    /// Returns true if a segment is plaintext or under an earlier key. If none is, a power failure brings none back.
+    pub(crate) fn needs_rewrite(&mut self) -> io::Result<bool> {
+        for number in list_segments(&self.directory).map_err(|fault| io::Error::other(fault.to_string()))? {
+            if self.segment(number)?.content.needs_rewrite() {
+                return Ok(true);
+            }
+        }
+        self.directory_handle.sync_all().map(|()| false)
+    }
+
+    pub(crate) fn remove_spares(&mut self) {
         self.spares.drain(..).for_each(|(spare, _)| drop(fs::remove_file(spare)));
     }
 
@@ -122,24 +133,32 @@ impl WalDir {
     fn create_segment(&mut self, segment: u64, bytes: u64) -> io::Result<()> {
         let path = self.path(segment);
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).clone();
-        let reserved = bytes + self.keys.header_bytes();
-        let used = self.spares.iter().position(|(_, length)| *length == reserved).map(|at| self.spares.swap_remove(at));
-        let filled = if used.is_some() { bytes } else { 0 };
-        match used {
-            Some((spare, _)) => fs::rename(spare, &path)?,
+        let bytes = self.keys.file_bytes(bytes);
+        let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
+        if spare.is_none() {
             // The spares have an obsolete size.
-            None => self.remove_spares(),
+            self.remove_spares();
         }
-        let file = options.open(&path)?;
-        if filled == 0 {
-            if let Err(error) = allocate(&file, reserved).and_then(|()| file.sync_all()) {
-                // A partly allocated segment is unusable.
-                let _removed = fs::remove_file(&path);
-                return Err(error);
+        let source = spare.as_ref().unwrap_or(&path);
+        let prepare = |file: File| {
+            let mut content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
+            if spare.is_none() {
+                allocate(content.file(), bytes)?;
             }
+            // The header is durable before a spare is renamed, so no crash leaves a segment with another one's header.
+            content.start_anew()?;
+            if spare.is_none() || self.keys.is_enabled() {
+                content.file().sync_all()?;
+            }
+            Ok(content)
+        };
+        // A partly allocated segment is unusable.
+        let content = options.open(source).and_then(prepare).inspect_err(|_| drop(fs::remove_file(source)))?;
+        if let Some(spare) = &spare {
+            fs::rename(spare, &path)?;
         }
         self.directory_handle.sync_all()?;
-        self.open.insert(segment, Segment { content: EncryptedFile::new(file, &self.keys)?, bytes, filled });
+        self.open.insert(segment, Segment { content, bytes, filled: if spare.is_some() { bytes } else { 0 } });
         Ok(())
     }
 
@@ -149,8 +168,8 @@ impl WalDir {
             std::collections::btree_map::Entry::Occupied(opened) => Ok(opened.into_mut()),
             std::collections::btree_map::Entry::Vacant(vacant) => {
                 let file = OpenOptions::new().read(true).write(true).open(path)?;
-                let content = EncryptedFile::new(file, &self.keys)?;
-                let bytes = content.length()?;
+                let bytes = file.metadata()?.len();
+                let content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
                 Ok(vacant.insert(Segment { content, bytes, filled: bytes }))
             }
         }
@@ -158,15 +177,15 @@ impl WalDir {
 
     fn recycle_or_remove(&mut self, segment: u64) -> io::Result<()> {
         let opened = self.segment(segment)?;
-        let (bytes, is_plaintext) = (opened.bytes, !opened.content.is_encrypted());
+        let (bytes, is_current) = (opened.bytes, opened.content.is_current());
         self.open.remove(&segment);
         let path = self.path(segment);
-        if !self.recycles || self.spares.len() >= SPARES_MAX || self.keys.is_enabled() && is_plaintext {
+        if !self.recycles || self.spares.len() >= SPARES_MAX || !is_current {
             return fs::remove_file(path);
         }
         let spare = path.with_extension("spare");
         fs::rename(path, &spare)?;
-        self.spares.push((spare, bytes + self.keys.header_bytes()));
+        self.spares.push((spare, bytes));
         Ok(())
     }
 
@@ -184,16 +203,16 @@ impl WalDir {
 impl Segment {
     /// Writes and zero-fills ahead, so that the next fsyncs need no metadata update.
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let end = offset + bytes.len() as u64;
+        let end = self.content.extent(offset, bytes.len())?.end;
         if end > self.filled && bytes.len() >= LARGE_BYTES {
             self.filled = end;
         } else if end > self.filled {
             let to = (end + PREFILL_BYTES).min(self.bytes);
             let from = self.filled.max(end).min(to);
-            self.content.zero_range(from, (to - from) as usize)?;
+            self.content.file().write_all_at(&vec![0; (to - from) as usize], from)?;
             self.filled = to;
         }
-        self.content.write(offset, bytes)
+        self.content.write(offset, bytes).map(drop)
     }
 }
 
@@ -204,6 +223,17 @@ impl WalFiles for WalDir {
 
     fn release_reserve(&mut self, bytes: u64) -> bool {
         self.reserve.as_mut().map(|reserve| reserve.release(bytes)).is_some()
+    }
+
+    fn has_room(&mut self, segment: u64, offset: u64, bytes: usize) -> bool {
+        let fits = |opened: &mut Segment| Ok(opened.content.extent(offset, bytes)?.end <= opened.bytes);
+        self.segment(segment).and_then(fits).unwrap_or(false)
+    }
+
+    fn unreadable_bytes(&mut self, segment: u64) -> Result<u64, FileError> {
+        self.segment(segment)
+            .and_then(|opened| opened.content.unreadable_bytes())
+            .map_err(|error| to_file_error(&error))
     }
 
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
@@ -219,16 +249,16 @@ impl WalFiles for WalDir {
 
     fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
         self.segment(segment)
-            .and_then(|opened| opened.content.read(offset, into))
+            .and_then(|opened| opened.content.salvage(offset, into))
             .map_err(|error| to_file_error(&error))
     }
 
     fn close(&mut self, segment: u64, bytes: u64) {
-        if let Ok(opened) = self.segment(segment) {
-            // If truncation fails, the space is freed when the segment is removed.
-            if bytes < opened.bytes / TRUNCATE_DIVISOR && opened.content.set_length(bytes).is_ok() {
-                opened.bytes = bytes;
-            }
+        let Ok(opened) = self.segment(segment) else { return };
+        let Ok(Some(size)) = opened.content.size_for(bytes) else { return };
+        // If truncation fails, the space is freed when the segment is removed.
+        if size < opened.bytes / TRUNCATE_DIVISOR && opened.content.file().set_len(size).is_ok() {
+            opened.bytes = size;
         }
     }
 

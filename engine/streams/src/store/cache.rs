@@ -5,8 +5,7 @@
 use super::compression;
 use super::files::{BlockStorage, StorageError};
 
-/// Minimum and maximum read size.
-const PAGE_MIN: usize = 4 << 10;
+/// Maximum read size.
 const PAGE_MAX: usize = 256 << 10;
 /// Number of cached pages, and so of readers that do not evict each other.
 const PAGES_MAX: usize = 8;
@@ -69,15 +68,22 @@ impl ReadCache {
             Some(at) => (at, self.list.get(at).map_or(0, |page| page.bytes.len() * 4)),
             None if self.list.len() < PAGES_MAX => {
                 self.list.push(Page::default());
-                (self.list.len() - 1, PAGE_MIN)
+                (self.list.len() - 1, 0)
             }
-            None => (self.oldest(), PAGE_MIN),
+            None => (self.oldest(), 0),
         };
-        let size = read_ahead.clamp(PAGE_MIN, PAGE_MAX).max(length).min(block_end.saturating_sub(offset) as usize);
+        let size = read_ahead.min(PAGE_MAX).max(blocks.read_bytes_min()).max(length);
+        let size = size.min(block_end.saturating_sub(offset) as usize);
         let page = self.list.get_mut(at).ok_or(StorageError::Missing)?;
         page.bytes.resize(size, 0);
         (page.block, page.start) = (block, offset);
-        if let Err(error) = compression::read(blocks, (block, compressed), offset, &mut page.bytes) {
+        let mut read = compression::read(blocks, (block, compressed), offset, &mut page.bytes);
+        if matches!(read, Err(StorageError::Failed(_))) && size > length {
+            // The damage may lie in the part that was read ahead.
+            page.bytes.truncate(length);
+            read = compression::read(blocks, (block, compressed), offset, &mut page.bytes);
+        }
+        if let Err(error) = read {
             page.bytes.clear();
             return Err(error);
         }

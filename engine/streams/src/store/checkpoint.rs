@@ -132,7 +132,7 @@ impl<B: BlockStorage> Store<B> {
     fn rewrite_block(&mut self, block: u64) -> Result<(), StorageError> {
         let Some(segment) = self.segments.iter().find(|segment| segment.block == block) else { return Ok(()) };
         let mut bytes = vec![0; segment.end as usize];
-        self.blocks.read(FileName::Block(block), 0, &mut bytes)?;
+        self.blocks.salvage(FileName::Block(block), 0, &mut bytes)?;
         for slot in (0..segment.slots()).filter(|&slot| segment.subject(slot) != NONE) {
             let (offset, length) = segment.extent(slot);
             let record = bytes.get(offset as usize - 4..(offset + length) as usize);
@@ -295,7 +295,7 @@ impl<B: BlockStorage> Store<B> {
         segment.offsets = vec![0; slots];
         let mut bytes = vec![0; segment.end as usize];
         let compressed = self.compressed.contains(&segment.block);
-        if self.check_read(compression::read(&self.blocks, (segment.block, compressed), 0, &mut bytes)).is_none() {
+        if self.check_read(compression::salvage(&self.blocks, (segment.block, compressed), 0, &mut bytes)).is_none() {
             return;
         }
         let (mut end, mut next) = (BLOCK_HEADER_BYTES, 0);
@@ -391,7 +391,7 @@ pub fn check_versions<B: BlockStorage>(blocks: &B) -> Result<(), StorageError> {
     let newest = files.iter().filter(|(name, _)| matches!(name, FileName::Block(_))).max();
     for &(name, length) in files.iter().filter(|(name, _)| matches!(name, FileName::State(_))).chain(newest) {
         let mut prefix = [0; MAGIC.len()];
-        match (name, blocks.read(name, 0, &mut prefix)) {
+        match (name, blocks.salvage(name, 0, &mut prefix)) {
             (FileName::State(_), Ok(())) if prefix != *MAGIC => drop(read_state_file(blocks, name, length)?),
             (FileName::Block(_), Ok(())) => {
                 formats::BLOCK.check(&prefix, || false).map_err(|reason| version_error(name, &reason))?

@@ -67,6 +67,19 @@ pub(super) fn read<B: BlockStorage>(
     Ok(())
 }
 
+/// Like [`read`], with [`BlockStorage::salvage`] for an uncompressed block.
+pub(super) fn salvage<B: BlockStorage>(
+    blocks: &B,
+    (block, compressed): (u64, bool),
+    offset: u64,
+    buffer: &mut [u8],
+) -> Result<(), StorageError> {
+    match compressed {
+        true => read(blocks, (block, true), offset, buffer),
+        false => blocks.salvage(FileName::Block(block), offset, buffer),
+    }
+}
+
 /// Returns the file offset of the first part and each part's end relative to it, or `None` if the header is corrupt.
 fn read_part_table<B: BlockStorage>(blocks: &B, block: u64) -> Result<Option<(u64, Vec<u32>)>, StorageError> {
     let mut prefix = [0; MAGIC.len() + 4];

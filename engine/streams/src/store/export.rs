@@ -73,7 +73,7 @@ impl<B: BlockStorage> Store<B> {
                 (FileName::State(_), Some(state)) => buffer.copy_from_slice(state),
                 (FileName::Block(block), _) => {
                     let compressed = self.compressed.contains(&block);
-                    compression::read(&self.blocks, (block, compressed), export.offset, buffer).map_err(missing)?;
+                    compression::salvage(&self.blocks, (block, compressed), export.offset, buffer).map_err(missing)?;
                 }
                 _ => self.blocks.read(name, export.offset, buffer).map_err(missing)?,
             }

@@ -77,7 +77,16 @@ pub trait BlockStorage {
     fn reserve(&mut self, _name: FileName, _bytes: usize) {}
     /// Fills `buffer` from `offset`.
     fn read(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError>;
-    /// Overwrites a range so that it cannot be recovered from disk.
+    /// Returns how many bytes are worth reading when a smaller range is needed.
+    fn read_bytes_min(&self) -> usize {
+        4 << 10
+    }
+    /// Like `read`, for a range that may contain damage. Storage that detects the damage returns unspecified bytes for
+    /// it instead of an error, so the records must be verified before they are used.
+    fn salvage(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
+        self.read(name, offset, buffer)
+    }
+    /// Overwrites a range so that it cannot be recovered from disk once the file is synced.
     fn erase(&mut self, name: FileName, offset: u64, bytes: usize) -> Result<(), StorageError> {
         self.write(name, offset, &vec![0; bytes])
     }

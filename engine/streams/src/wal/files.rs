@@ -34,6 +34,17 @@ pub trait WalFiles {
         false
     }
 
+    /// Returns false if the segment has no room for `bytes` at `offset` although they lie within its size, because
+    /// storage adds overhead to each write.
+    fn has_room(&mut self, _segment: u64, _offset: u64, _bytes: usize) -> bool {
+        true
+    }
+
+    /// Returns the size of a segment that holds data but cannot be decrypted at all, and otherwise 0.
+    fn unreadable_bytes(&mut self, _segment: u64) -> Result<u64, FileError> {
+        Ok(0)
+    }
+
     /// Writes at `offset`. The data is durable only after `sync`. After an error the range is undefined.
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError>;
 

@@ -101,7 +101,7 @@ impl<F: WalFiles> Wal<F> {
         }
         let Some(id) = found.iter().rev().find_map(|(_, header, _)| header.as_ref().map(|header| header.wal_id)) else {
             for (number, _, preamble) in found {
-                if preamble.iter().all(|&byte| byte == 0) {
+                if preamble.iter().all(|&byte| byte == 0) && files.unreadable_bytes(number)? == 0 {
                     files.remove(number);
                 } else {
                     files.quarantine(number, "the segment header is unreadable");
@@ -129,6 +129,8 @@ impl<F: WalFiles> Wal<F> {
                 .iter()
                 .find_map(|(_, header, _)| header.filter(|header| header.prev_segment == *number));
             let (marked, finished) = read_sync_marker(ChecksumSeed::new(id, *number), preamble);
+            // A segment that cannot be decrypted may have held durable records anywhere.
+            let marked = marked.max(u32::try_from(files.unreadable_bytes(*number)?).unwrap_or(u32::MAX));
             let bounds = SegmentBounds { end: next.map(|header| header.prev_end), marked, finished };
             let mut reader = SegmentReader { files: &mut files, segment: *number, bytes: Vec::new(), eof: false };
             let (read_end, chain, records) = read_segment(&mut reader, id, bounds, &mut on_event)?;

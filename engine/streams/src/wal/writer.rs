@@ -191,7 +191,7 @@ impl<F: WalFiles> Wal<F> {
     ) -> Result<LogPosition, FileError> {
         let mut table_bytes = Vec::new();
         let needed = self.pending.len().max(self.failed_bytes);
-        if self.closed || self.rotate_pending || u64::from(self.end) + needed as u64 > self.capacity {
+        if self.closed || self.rotate_pending || !self.has_room(needed) {
             table(&mut table_bytes);
             self.begin_segment(table_bytes.len() + needed)?;
         }
@@ -220,6 +220,11 @@ impl<F: WalFiles> Wal<F> {
             (self.durable_end, self.synced_ns) = (self.end, now_ns);
         }
         Ok(LogPosition { segment: number, offset: after_table })
+    }
+
+    fn has_room(&mut self, bytes: usize) -> bool {
+        let (number, end) = (self.before_newest(0).unwrap_or(0), u64::from(self.end));
+        end + bytes as u64 <= self.capacity && self.files.has_room(number, end, bytes)
     }
 
     /// Closes the active segment and starts one that can hold `bytes`.

@@ -6,8 +6,9 @@ import random
 
 import pytest
 
-from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, open_keys
+from services.jetstream_node.storage.encryption import DecryptionError, FileKeys, new_key, open_keys, wrap_keys
 from services.shared.config.options.jetstream import JetStreamOptions
+from services.shared.files.atomic_write import CorruptFileError
 
 TEXT = '{"streams": ["ORDERS"]}'
 random_bytes = random.Random(7).randbytes
@@ -74,3 +75,19 @@ def test_rotation_adds_key_for_new_writes(settings: JetStreamOptions) -> None:
         changed, with_key(settings.encryption_key, cipher=settings.cipher), random_bytes=random_bytes
     )
     assert (reopened.keys, unchanged) == (after.keys, None)
+
+
+def test_rotation_keeps_files_authenticated() -> None:
+    stored = wrap_keys(
+        (new_key("aes", is_authenticated=True, random_bytes=random_bytes),), "mykey", random_bytes=random_bytes
+    )
+    keys, _ = open_keys(stored, with_key("other", previous="mykey"), random_bytes=random_bytes)
+    assert [key.cipher for key in keys.for_engine()] == ["aes-256-gcm", "chacha20-poly1305"]
+
+
+def test_changed_or_plaintext_meta_state_is_corrupt() -> None:
+    keys = FileKeys((new_key("aes", is_authenticated=True, random_bytes=random_bytes),))
+    encrypted = keys.encrypt(TEXT)
+    for changed in (TEXT, encrypted[:-1], encrypted[:-4] + '"}', encrypted[:-3] + 'x"}'):
+        with pytest.raises(CorruptFileError, match="failed authentication"):
+            keys.decrypt(changed)

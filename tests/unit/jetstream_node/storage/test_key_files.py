@@ -11,7 +11,7 @@ from services.jetstream_node.storage.encryption import DecryptionError, FileKeys
 from services.jetstream_node.storage.key_files import FILES, read_keys
 from services.jetstream_node.storage.meta_store import FILE as META_FILE
 from services.shared.config.options.jetstream import JetStreamOptions
-from services.shared.files.atomic_write import CorruptFileError, write_checksummed
+from services.shared.files.atomic_write import CorruptFileError, read_checksummed, write_checksummed
 
 
 def load_keys(
@@ -42,6 +42,17 @@ def test_bad_copy_is_repaired(tmp_path: Path, name: str, exists: bool) -> None:
         path.unlink()
     assert load_keys(tmp_path).keys == first.keys
     assert path.read_bytes() == original
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_changed_copy_with_valid_checksum_is_reported_and_repaired(tmp_path: Path, name: str) -> None:
+    first, path, warnings = load_keys(tmp_path), str(tmp_path / name), list[str]()
+    original = read_checksummed(path)
+    assert original is not None
+    write_checksummed(path, original[:-4] + '"}')
+    assert load_keys(tmp_path, warnings=warnings).keys == first.keys
+    assert read_checksummed(path) == original
+    assert [f"{name} was modified" in warning for warning in warnings] == [True]
 
 
 def test_two_corrupt_copies_are_fatal(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ use crate::exchange::events::unavailable;
 use crate::replicas::quotas::StreamUsage;
 use crate::replicas::replica::Replica;
 use crate::replication::status;
+use crate::storage::encryption::KeyParts;
 use crate::storage::wal::META;
 use crate::streams::worker::StreamWorker;
 
@@ -24,6 +25,8 @@ enum Operation {
     SetRemoved { nodes: Vec<u32> },
     SetMetaId { meta_id: u64 },
     SetFormat { version: u8 },
+    SetKeys { keys: Vec<KeyParts> },
+    EncryptionStatus {},
     SetBatchLimits { limits: BatchLimits },
     SetCatchUpLimit { max_bytes: usize },
     SetRemoteUsage { streams: Vec<(u32, Option<StreamUsage>)> },
@@ -139,6 +142,8 @@ impl StreamWorker {
             Operation::SetFormat { version } => {
                 self.proposer.set_format(Format::from_version(version).unwrap_or(Format::NEWEST))
             }
+            Operation::SetKeys { keys } => self.reencryption.set_keys(&mut self.raft, keys)?,
+            Operation::EncryptionStatus {} => return Ok(Some(self.reencryption.status())),
             Operation::SetBatchLimits { limits } => self.replicas.set_batch_limits(limits),
             Operation::SetCatchUpLimit { max_bytes } => self.raft.set_catch_up_limit(max_bytes),
             Operation::SetRemoteUsage { streams } => {

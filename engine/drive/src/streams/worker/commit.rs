@@ -84,6 +84,7 @@ impl StreamWorker {
     }
 
     fn handle_notice(&mut self, notice: &Notice) {
+        self.reencryption.on_notice(notice);
         match *notice {
             Notice::WriteFailed(_) | Notice::Resumed => self.space.report_failure(&self.raft),
             Notice::Recovered { group, last } => {

@@ -28,6 +28,7 @@ use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
 use crate::maintenance::checkpoints::Checkpoints;
 use crate::maintenance::disk_space::DiskSpace;
+use crate::maintenance::reencryption::Reencryption;
 use crate::maintenance::scrub::Scrubber;
 use crate::replicas::direct_gets::DirectGets;
 use crate::replicas::proposer::Proposer;
@@ -68,6 +69,7 @@ pub(super) struct StreamWorker {
     space: DiskSpace,
     checkpoints: Checkpoints,
     scrubber: Scrubber,
+    reencryption: Reencryption,
     /// Held until it is renewed after the first WAL write.
     stamp: Option<Stamp>,
     /// When `run_maintenance` next retries deferred work.
@@ -125,6 +127,7 @@ impl StreamWorker {
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
             meta: MetaGroup::new(has_meta_group, clock, Arc::clone(&events)),
+            reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
             snapshots: SnapshotTransfers::new(dirs, clock, Arc::clone(&events)),
             membership: MembershipChanges::default(),
             transfers: LeaderTransfers::new(clock),
@@ -345,6 +348,7 @@ impl StreamWorker {
             .chain(self.transfers.due_ns())
             .chain(self.space.due_ns())
             .chain(self.checkpoints.due_ns())
+            .chain(self.reencryption.due_ns())
             .min()
     }
 
@@ -360,6 +364,7 @@ impl StreamWorker {
         self.transfers.advance(&mut self.raft, &mut self.replicas, now_ns);
         self.snapshots.start_queued(&mut self.raft, &mut self.replicas);
         self.scrubber.request_digests(&self.raft, &mut self.replicas, self.space.is_full());
+        self.reencryption.run(&mut self.raft, &self.replicas, self.space.is_full());
         let all_open = self.lifecycle.all_open() && !self.meta.awaits_state();
         self.checkpoints.run(&mut self.raft, &mut self.replicas, all_open);
     }
