@@ -22,7 +22,7 @@ def parse_client(headers: bytes, *, account: str) -> ClientInfo:
     """Return the identity that the router appended to a request in `account`, or just the account if there is none."""
     _, found, value = headers.rpartition(_REQUESTER)
     try:
-        return _decode_client(value) if found else ClientInfo(acc=account)
+        return _decode_client(value.partition(b"\r\n")[0]) if found else ClientInfo(acc=account)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return ClientInfo(acc=account)
 

@@ -213,6 +213,15 @@ def test_key_value_and_object_stores(server: Server) -> None:
     asyncio.run(run())
 
 
+async def test_audit_advisory_names_the_rejected_user(server: Server) -> None:
+    async with filled(server) as (name, admin, reader):
+        await admin.client.subscribe("$JS.EVENT.ADVISORY.API")
+        await reader.expect_forbidden(f"STREAM.MSG.GET.{name}", seq=2)
+        while (advisory := (await admin.client.expect_message()).json())["subject"] != f"$JS.API.STREAM.MSG.GET.{name}":
+            pass
+        assert advisory["client"]["user"] == "reader"
+
+
 async def test_other_accounts_are_unaffected(server: Server) -> None:
     async with filled(server, "other_") as (name, _, reader):
         assert await reader.read(f"DIRECT.GET.{name}", headers=header_block("Natsfleet-Reader: ?"), seq=2) == "secret.a"
