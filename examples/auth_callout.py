@@ -61,11 +61,11 @@ class NkeyAlgorithm(Algorithm):
 
     @staticmethod
     def to_jwk(key_obj: Any, as_dict: bool = False) -> Any:
-        raise NotImplementedError
+        raise jwt.InvalidKeyError("nkeys have no JWK form")
 
     @staticmethod
     def from_jwk(jwk: Any) -> Any:
-        raise NotImplementedError
+        raise jwt.InvalidKeyError("nkeys have no JWK form")
 
 
 jwt.register_algorithm(ALGORITHM, NkeyAlgorithm())

@@ -36,6 +36,7 @@ from services.shared.engine.events import (
     PeerInfoReceived,
     PermissionViolation,
     ProtocolTrace,
+    RemoteRequestAnswered,
     SlowConsumer,
     TraceReported,
 )
@@ -151,7 +152,7 @@ class EventDispatcher:
             case PermissionViolation():
                 violation = format_violation(event.kind, event.subject, event.queue, event.sid)
                 self._log.error(f"{self._prefix(event.cid)} - {violation}")
-            case LatencySampled():
+            case LatencySampled() | RemoteRequestAnswered():
                 self._system.on_service_latency(event)
             case SlowConsumer():
                 write = self._log.warn if is_link(event.cid) else self._log.info

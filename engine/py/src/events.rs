@@ -126,6 +126,10 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
         Event::AutoUnsubscribed { cid, sid, max } => {
             ("AutoUnsubscribed", cid, bytes(&sid), max).into_pyobject(py)?.into_any()
         }
+        Event::RemoteRequestAnswered { account, reply, elapsed_ns, responder } => {
+            let responder = (responder.cid, bytes(&responder.metadata), responder.rtt_ns);
+            ("RemoteRequestAnswered", account, bytes(&reply), elapsed_ns, responder).into_pyobject(py)?.into_any()
+        }
         Event::ServiceLatency { account, outcome, sample, elapsed_ns, responder } => {
             let status = match outcome {
                 Outcome::Responded => 200,
@@ -136,7 +140,16 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
             };
             let responder = responder.map(|r| (r.cid, bytes(&r.metadata), r.rtt_ns));
             let request = (bytes(&sample.requestor), sample.rtt_ns, bytes(&sample.header));
-            ("LatencySampled", account, bytes(&sample.results), status, request, elapsed_ns, responder)
+            (
+                "LatencySampled",
+                account,
+                bytes(&sample.results),
+                status,
+                request,
+                elapsed_ns,
+                responder,
+                bytes(&sample.reply),
+            )
                 .into_pyobject(py)?
                 .into_any()
         }

@@ -12,8 +12,8 @@ use pyo3::prelude::*;
 type Stream = (u32, Vec<u8>, Vec<u8>, bool);
 /// `(exporter, subject, to, streamed, threshold_ns, share, latency, allow_trace)`
 type Service = (u32, Vec<u8>, Vec<u8>, bool, u64, bool, Option<Latency>, bool);
-/// `(results, percent)`. Without a percentage, headers alone decide sampling.
-type Latency = (Vec<u8>, Option<u8>);
+/// `(results, percent, reply_suffix)`. Without a percentage, headers alone decide sampling.
+type Latency = (Vec<u8>, Option<u8>, Vec<u8>);
 
 /// The stream and service imports of one account.
 #[pyclass(frozen)]
@@ -32,7 +32,8 @@ impl Imports {
             .into_iter()
             .map(|(exporter, subject, to, streamed, threshold_ns, share, latency, allow_trace)| {
                 let response_type = if streamed { ResponseType::Streamed } else { ResponseType::Singleton };
-                let latency = latency.map(|(results, percent)| LatencySpec {
+                let latency = latency.map(|(results, percent, reply_suffix)| LatencySpec {
+                    reply_suffix,
                     results,
                     sampling: percent.map_or(Sampling::Headers, Sampling::Percent),
                 });

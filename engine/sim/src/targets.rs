@@ -173,7 +173,11 @@ fn imports(exporter: u32) -> Imports {
         response_type,
         threshold_ns: 1_000,
         share: true,
-        latency: Some(LatencySpec { results: b"a".into(), sampling: Sampling::Percent(50) }),
+        latency: Some(LatencySpec {
+            results: b"a".into(),
+            sampling: Sampling::Percent(50),
+            reply_suffix: b".h.T".into(),
+        }),
         allow_trace: true,
     };
     let compiled = Imports::compile(

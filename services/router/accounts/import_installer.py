@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from services.router.accounts.imports import NO_IMPORTS, AccountImports, ResolvedServiceImport, ResolvedStreamImport
 from services.shared.accounts.registry import AccountNumbers
 from services.shared.engine.forwarding import EngineControl
-from services.shared.engine.rules import Imports, compile_imports
+from services.shared.engine.rules import Imports, LatencyRule, compile_imports
 from services.shared.telemetry.log import Logger
 
 if TYPE_CHECKING:
@@ -118,7 +118,7 @@ class ImportInstaller:
                     service.streamed,
                     service.threshold_ns,
                     service.share,
-                    _latency_config(service.latency),
+                    _latency_rule(service.latency, self._server_name),
                     service.allow_trace,
                 )
                 for service in imports.services
@@ -142,5 +142,9 @@ def _label(subject: str, exporter: str) -> str:
     return f"import of {quote(subject)} from account {quote(exporter)}"
 
 
-def _latency_config(latency: ServiceLatency | None) -> tuple[bytes, int | None] | None:
-    return None if latency is None else (latency.results.encode(), latency.sampling or None)
+def _latency_rule(latency: ServiceLatency | None, server_name: str) -> LatencyRule | None:
+    if latency is None:
+        return None
+    from services.shared.cluster.reply_hashes import server_hash  # Lazy import.
+
+    return LatencyRule(latency.results.encode(), latency.sampling or None, b".%b.T" % server_hash(server_name))

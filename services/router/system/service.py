@@ -28,7 +28,7 @@ from services.router.system.report_relay import RELAY_TAG
 from services.router.system.requests import NO_SYSTEM_ACCOUNT, STATSZ, SystemRequests
 from services.router.system.subscriber_counts import NSUBS, NodeLayout, SubscriberCounts
 from services.shared.config.options.node import Options
-from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, TraceReported
+from services.shared.engine.events import Delivery, LatencySampled, MessageTraced, RemoteRequestAnswered, TraceReported
 from services.shared.engine.handover import Handover
 from services.shared.engine.views import AccountView
 from services.shared.process.control import ReloadOutcome
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
     from services.router.monitoring.endpoints import RouterEndpoints
     from services.router.monitoring.siblings import Query, Report, Siblings
     from services.router.monitoring.sources import MonitoringSources
+    from services.router.system.latency_reporter import LatencyReporter
     from services.router.system.profile_requests import ProfileRequests
-    from services.router.system.service_latency import LatencyReporter
     from services.router.system.tracer import Tracer
     from services.shared.cluster.gateways.remote_clusters import RemoteClusters
     from services.shared.cluster.routes.peer import Peer
@@ -158,6 +158,7 @@ class SystemService:
                 nursery.start_soon(self._run_heartbeat, name="system events")
         self._serve_accounts()
         self._track_servers(self._accounts)
+        self._listen_for_latency(self._accounts)
         return number
 
     def _start_peer_requests(self, account: int, nursery: trio.Nursery) -> None:
@@ -244,16 +245,35 @@ class SystemService:
         self.events.client_disconnected(closed)
         self.flush()
 
-    def on_service_latency(self, event: LatencySampled) -> None:
-        """Publish a service latency metric."""
-        if self._latency_reporter is None:
-            from services.router.system.service_latency import LatencyReporter  # Lazy import: rarely used.
+    def on_service_latency(self, event: LatencySampled | RemoteRequestAnswered) -> None:
+        """Handle the measurement of a latency-tracked request."""
+        if isinstance(event, LatencySampled):
+            self._load_latency_reporter().on_sampled(event)
+        else:
+            self._load_latency_reporter().on_answered(event)
 
-            name = self._connect_handler.config.server_name
+    def _listen_for_latency(self, accounts: Iterable[str]) -> None:
+        """Receive other servers' measurements once one of `accounts` imports a service with latency tracking."""
+        imports = filter(None, map(self._connect_handler.config.imports.get, accounts))
+        is_tracked = any(service.latency is not None for imported in imports for service in imported.services)
+        if is_tracked and (_may_have_servers(self._plan.options) or self._plan.options.fleet.routers > 1):
+            self._load_latency_reporter().listen()
+
+    def _load_latency_reporter(self) -> LatencyReporter:
+        if self._latency_reporter is None:
+            from services.router.system.latency_reporter import LatencyReporter  # Lazy import: rarely used.
+
+            assert self._nursery is not None, "latency measured before start()"
+            config = self._connect_handler.config
             self._latency_reporter = LatencyReporter(
-                system_client=self._system_client, server_name=name, new_id=unique_id
+                self._system_client,
+                None if config.directory.system_account is None else self._peers,
+                numbers=self._numbers,
+                nursery=self._nursery,
+                server_name=config.server_name,
+                new_id=unique_id,
             )
-        self._latency_reporter.report(event, now_ns=time.time_ns())
+        return self._latency_reporter
 
     def on_message_traced(self, event: MessageTraced | TraceReported) -> None:
         """Publish a message trace event once it is complete."""
@@ -313,6 +333,7 @@ class SystemService:
         if self._endpoints is not None:
             self._endpoints.reload(*self._active_options)
         accounts = self._connect_handler.config.directory.accounts
+        self._listen_for_latency(accounts)
         self._apply_limits([name for name, account in accounts.items() if self._accounts.get(name) != account])
 
     def change_accounts(self, names: Collection[str], options: Options, *, loaded_ns: int) -> None:
@@ -321,6 +342,7 @@ class SystemService:
         self._active_options = options, loaded_ns
         if self._endpoints is not None:
             self._endpoints.change_accounts(options, loaded_ns)
+        self._listen_for_latency(names)
         self._apply_limits(names)
 
     def _apply_limits(self, changed: Collection[str]) -> None:

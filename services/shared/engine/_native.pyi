@@ -65,7 +65,7 @@ class Imports:
         name: bytes,
         server: bytes,
         streams: Sequence[tuple[int, bytes, bytes, bool]],
-        services: Sequence[tuple[int, bytes, bytes, bool, int, bool, tuple[bytes, int | None] | None, bool]],
+        services: Sequence[tuple[int, bytes, bytes, bool, int, bool, tuple[bytes, int | None, bytes] | None, bool]],
     ) -> Imports: ...
 
 @final

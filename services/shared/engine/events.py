@@ -232,6 +232,16 @@ class LatencySampled(_Tagged, frozen=True):
     requestor: Requestor
     elapsed_ns: int
     responder: Responder | None
+    reply: bytes
+
+
+class RemoteRequestAnswered(_Tagged, frozen=True):
+    """A client answered a latency-tracked request that arrived from another server `elapsed_ns` earlier."""
+
+    account: int
+    reply: bytes
+    elapsed_ns: int
+    responder: Responder
 
 
 class InterestChanged(_Tagged, frozen=True):
@@ -271,6 +281,7 @@ Event: TypeAlias = (
     | PermissionViolation
     | AutoUnsubscribed
     | LatencySampled
+    | RemoteRequestAnswered
     | InterestChanged
     | SlowConsumer
     | ProtocolTrace

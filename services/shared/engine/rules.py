@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from services.shared.engine import _native
 
@@ -54,18 +54,26 @@ def compile_mappings(mappings: Sequence[SubjectMapping], *, cluster: str) -> Map
     return _native.Mappings(specs, cluster.encode())
 
 
+class LatencyRule(NamedTuple):
+    """Latency tracking of a service import. Without a `percentage`, only tracing headers select requests."""
+
+    results: bytes
+    percentage: int | None
+    reply_suffix: bytes
+
+
 def compile_imports(
     *,
     name: bytes,
     server: bytes,
     streams: Sequence[tuple[int, bytes, bytes, bool]],
-    services: Sequence[tuple[int, bytes, bytes, bool, int, bool, tuple[bytes, int | None] | None, bool]],
+    services: Sequence[tuple[int, bytes, bytes, bool, int, bool, LatencyRule | None, bool]],
 ) -> Imports:
     """Compile an account's imports. Raise ValueError if an import's subjects are incompatible.
 
     `streams` are `(exporter, subject, to, allow_trace)`. `services` are `(exporter, subject, to, streamed,
-    threshold_ns, share, latency, allow_trace)`, where latency is `(results, percentage)` or None. `name` (the account)
-    and `server` are JSON strings.
+    threshold_ns, share, latency, allow_trace)`, where latency is optional. `name` (the account) and `server` are
+    JSON strings.
     """
     return _native.Imports(name, server, streams, services)
 

@@ -78,11 +78,11 @@ class _ImportOrExport(Struct):
     share: _Flag = None
 
 
-class _Common(Struct):
+class _Tagged(Struct):
     tags: _Texts = None
 
 
-class _Account(_Common):
+class _Account(_Tagged):
     limits: _AccountLimits | None = None
     signing_keys: list[_Scope | str] | None = None
     imports: list[_ImportOrExport] | None = None
@@ -101,6 +101,6 @@ def check_claim_types(payload: Mapping[str, object], nats: Mapping[str, object],
     """Raise ClaimsError if a claim of a token of this `kind` has the wrong type."""
     try:
         msgspec.convert(payload, _TopLevel)
-        msgspec.convert(nats, _BY_KIND.get(kind, _Common))
+        msgspec.convert(nats, _BY_KIND.get(kind, _Tagged))
     except msgspec.ValidationError as error:
         raise ClaimsError(f"claim has the wrong type: {error}") from None

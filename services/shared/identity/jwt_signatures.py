@@ -28,11 +28,11 @@ class _NkeyAlgorithm(Algorithm):
 
     @staticmethod
     def to_jwk(key_obj: Any, as_dict: bool = False) -> NoReturn:
-        raise NotImplementedError("nkeys have no JWK form")
+        raise TypeError("nkeys have no JWK form")
 
     @staticmethod
     def from_jwk(jwk: Any) -> NoReturn:
-        raise NotImplementedError("nkeys have no JWK form")
+        raise TypeError("nkeys have no JWK form")
 
 
 class _PayloadOnlyAlgorithm(_NkeyAlgorithm):

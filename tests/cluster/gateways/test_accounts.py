@@ -144,3 +144,22 @@ async def reload(server: Server, before: str, after: str) -> None:
             return await client.next_item() == b"PONG\r\n"
 
     await eventually(can_connect)
+
+
+@pairs
+async def test_service_latency_is_merged_across_gateway(kinds: Kinds) -> None:
+    config = IMPORTS.replace('{service: "svc.*"}]', '{service: "svc.*", latency: metrics}]')
+    async with (
+        single_server_clusters(*kinds, config=config) as (local, remote),
+        connected_client(local, **EXPORTER) as probe,
+        connected_client(remote, **EXPORTER) as service,
+        connected_client(local, **IMPORTER) as requester,
+    ):
+        await service.subscribe("svc.a", sid="1")
+        await wait_for_full_mesh([probe, service])
+        await probe.subscribe("metrics", sid="2")
+        await requester.subscribe("_INBOX.one")
+        await requester.publish("ask.a", reply="_INBOX.one")
+        await service.publish((await service.expect_message()).reply, b"answer")
+        assert (await requester.expect_message()).payload == b"answer"
+        assert (await probe.expect_message()).json()["responder"]["server"] == service.info["server_name"]

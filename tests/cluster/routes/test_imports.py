@@ -80,9 +80,8 @@ async def test_service_import_across_route(kinds: Kinds) -> None:
 LATENCY_CONFIG = ACCOUNTS.replace('{service: "svc.*"}]', '{service: "svc.*", latency: lat.out}]')
 
 
-@pytest.mark.parametrize("kinds", [pair for pair in PAIRS if pair[0] is ServerKind.NATSFLEET], ids=pair_name)
-async def test_remote_service_latency_is_reported_once(kinds: Kinds) -> None:
-    """The metric omits the responder, which only the remote server knows."""
+@pairs
+async def test_remote_service_latency_is_merged_and_reported_once(kinds: Kinds) -> None:
     async with (
         clustered_pair(kinds, config=LATENCY_CONFIG) as (one, other),
         connected_client(one, **IMPORTER) as i,
@@ -103,6 +102,8 @@ async def test_remote_service_latency_is_reported_once(kinds: Kinds) -> None:
         await i.expect_message()
         metric = json.loads((await e.expect_message()).payload)
         assert (metric["status"], metric["requestor"]["acc"]) == (200, "I")
-        assert "responder" not in metric
-        assert metric["total"] == metric["requestor"]["rtt"] + metric["service"]
+        responder = metric["responder"]
+        assert (responder["acc"], responder["id"]) == ("E", service.info["client_id"])
+        assert responder["server"] == service.info["server_name"]
+        assert metric["total"] >= metric["service"] + metric["system"]
         await e.ping_pong()

@@ -177,12 +177,18 @@ impl Engine {
 
     /// Delivers a message. Returns the number of receivers and whether any service import matches.
     pub(super) fn deliver(&mut self, message: &Message<'_>, matched: u32) -> (u64, bool) {
+        if !self.services.remote.is_empty() && message.subject.ends_with(b".T") {
+            self.report_remote_response(message);
+        }
         // A server without gateways can still receive `_GR_.` reply subjects from one that has them.
         let routed = self.expects_gateway_replies() || message.from_kind.is_server();
         if !routed || message.reply.is_empty() {
             return self.dispatch(message, message, matched, None);
         }
         let local = message.strip_gateway_reply();
+        if message.from_kind.is_server() {
+            self.services.remote.record(message.account, local.as_ref().unwrap_or(message).reply, message.now_ns);
+        }
         let reply_prefix = self.gateways.reply_prefix_for(&self.accounts, &self.subs, message).to_vec();
         let outbound = Message { reply_prefix: &reply_prefix, ..*message };
         self.dispatch(local.as_ref().unwrap_or(&outbound), &outbound, matched, None)

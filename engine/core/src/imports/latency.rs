@@ -22,6 +22,8 @@ pub struct LatencySpec {
     pub results: Vec<u8>,
     /// Sampling policy.
     pub sampling: Sampling,
+    /// Appended to the reply subject of a tracked request, so that the responder's server reports its half.
+    pub reply_suffix: Vec<u8>,
 }
 
 /// The outcome of a tracked request.
@@ -44,6 +46,8 @@ pub enum Outcome {
 pub struct LatencySample {
     /// Subject for the latency metric.
     pub results: Box<[u8]>,
+    /// The generated reply subject, once the request is answered.
+    pub reply: Box<[u8]>,
     /// The requester's `Nats-Request-Info` JSON.
     pub requestor: Box<[u8]>,
     /// The requester's client ID.

@@ -134,7 +134,9 @@ impl ResponseTable {
         self.serial += 1;
         let serial = self.serial;
         let (account, bytes) = (response.account, response.bytes());
-        let subject = self.generate_subject(response.responder_account, serial);
+        let latency = response.sample.as_ref().and(response.import.as_ref()).and_then(|import| import.latency.as_ref());
+        let suffix = latency.map_or(&[][..], |latency| &latency.reply_suffix);
+        let subject = self.generate_subject(response.responder_account, serial, suffix);
         let due_ns = now_ns.saturating_add(response.threshold_ns);
         let requester = response.sample.as_ref().map(|sample| sample.requester_cid);
         let slot = self.open.insert(Entry { response, subject: subject.clone(), due_ns, serial });
@@ -152,7 +154,7 @@ impl ResponseTable {
         (id, subject)
     }
 
-    fn generate_subject(&mut self, account: u32, serial: u64) -> Box<[u8]> {
+    fn generate_subject(&mut self, account: u32, serial: u64, suffix: &[u8]) -> Box<[u8]> {
         let Self { key, prefixes, new_prefixes, .. } = self;
         let key = *key;
         let prefix = prefixes.entry(account).or_insert_with(|| {
@@ -165,6 +167,7 @@ impl ResponseTable {
         });
         let mut subject = prefix.to_vec();
         push_base62(&mut subject, siphash(key, &serial.to_le_bytes()), TOKEN_CHARS);
+        subject.extend_from_slice(suffix);
         subject.into()
     }
 
@@ -356,6 +359,7 @@ mod tests {
         let sample = |requester| {
             let [results, requestor, header]: [Box<[u8]>; 3] = Default::default();
             Some(Box::new(LatencySample {
+                reply: Box::default(),
                 results,
                 requestor,
                 requester_cid: requester,

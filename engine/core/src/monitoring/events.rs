@@ -156,6 +156,17 @@ pub enum Event {
         /// Number of steps dropped over the limit.
         omitted: usize,
     },
+    /// A local client has answered a latency-tracked request from another server.
+    RemoteRequestAnswered {
+        /// ID of the exporting account.
+        account: u32,
+        /// The request's reply subject.
+        reply: Box<[u8]>,
+        /// Time since the request arrived.
+        elapsed_ns: u64,
+        /// The client that answered.
+        responder: Box<Responder>,
+    },
     /// A latency-tracked request has completed or failed.
     ServiceLatency {
         /// ID of the exporting account.
@@ -231,6 +242,7 @@ impl Event {
             Self::Violation { subject, queue, sid, .. } => subject.len() + queue.len() + sid.len(),
             Self::AutoUnsubscribed { sid, .. } => sid.len(),
             Self::SlowConsumer { text, .. } => text.len(),
+            Self::RemoteRequestAnswered { reply, responder, .. } => reply.len() + responder.metadata.len(),
             Self::ServiceLatency { sample, responder, .. } => {
                 sample.bytes() + responder.as_ref().map_or(0, |responder| responder.metadata.len())
             }

@@ -3,7 +3,9 @@
 //! One publish passes through at most [`IMPORT_HOPS_MAX`] imports in total, nested at most [`IMPORT_DEPTH_MAX`] deep.
 
 use crate::connections::Connections;
-use crate::imports::{LatencySample, Outcome, PendingResponse, ResponseId, ResponseTable, ServiceImportSpec};
+use crate::imports::{
+    LatencySample, Outcome, PendingResponse, RemoteRequests, ResponseId, ResponseTable, ServiceImportSpec,
+};
 use crate::monitoring::{Event, PendingRequestView, Responder};
 
 /// Maximum length of an import chain.
@@ -15,6 +17,7 @@ const IMPORT_HOPS_MAX: u32 = 1024;
 #[derive(Debug)]
 pub(crate) struct ServiceRequests {
     responses: ResponseTable,
+    pub remote: RemoteRequests,
     /// Import nesting depth of the current message.
     depth: u32,
     hops_left: u32,
@@ -22,7 +25,12 @@ pub(crate) struct ServiceRequests {
 
 impl ServiceRequests {
     pub fn new(seed: u64) -> Self {
-        Self { responses: ResponseTable::new(seed), depth: 0, hops_left: IMPORT_HOPS_MAX }
+        Self {
+            responses: ResponseTable::new(seed),
+            remote: RemoteRequests::default(),
+            depth: 0,
+            hops_left: IMPORT_HOPS_MAX,
+        }
     }
 
     /// Resets the hop budget unless the message is already inside an import.

@@ -12,10 +12,10 @@ use crate::imports::{
     request_info_json, sample_request, with_request_info, Imports, LatencySample, Outcome, PendingResponse,
     RequestInfo, ResponseId, ResponseType, ServiceImportSpec,
 };
-use crate::monitoring::Responder;
+use crate::monitoring::{Event, Responder};
 use crate::protocol::client::Publish;
 use crate::protocol::trace_headers::{with_destination, with_trace_disabled, DISABLED};
-use crate::protocol::{push_tail, ConnKind, Message};
+use crate::protocol::{push_tail, ConnKind, GatewayReply, Message};
 use crate::routing::report_latency;
 use crate::subjects::reserved::{is_delivery, may_be_stream_output};
 
@@ -208,6 +208,7 @@ impl Engine {
         let header = sample_request(latency.sampling, self.rng.below(100), block)?;
         Some(Box::new(LatencySample {
             results: latency.results.as_slice().into(),
+            reply: Box::default(),
             requestor: request_info_json(line).into(),
             requester_cid: message.from_cid,
             rtt_ns: self.conns.get(message.from).map_or(0, |conn| conn.rtt_ns),
@@ -337,18 +338,36 @@ impl Engine {
         delivered
     }
 
+    /// Describes the sender of a response if it is a local client.
+    fn responder_of(&self, message: &Message<'_>) -> Option<Box<Responder>> {
+        let conn = self.conns.get(message.from).filter(|conn| conn.kind == ConnKind::Client)?;
+        Some(Box::new(Responder {
+            cid: conn.admission.cid,
+            metadata: conn.admission.metadata.clone(),
+            rtt_ns: conn.rtt_ns,
+        }))
+    }
+
+    /// Reports a message that answers a latency-tracked request from another server.
+    #[cold]
+    pub(super) fn report_remote_response(&mut self, message: &Message<'_>) {
+        let reply = GatewayReply::parse(message.subject).map_or(message.subject, |routed| routed.reply);
+        let Some(arrived_ns) = self.services.remote.take(message.account, reply) else { return };
+        if let Some(responder) = self.responder_of(message) {
+            let (account, elapsed_ns) = (message.account, message.now_ns.saturating_sub(arrived_ns));
+            self.conns.emit(Event::RemoteRequestAnswered { account, reply: reply.into(), elapsed_ns, responder });
+        }
+    }
+
     fn deliver_to_requester(&mut self, message: &Message<'_>) -> u64 {
         let (account, now_ns) = (message.account, message.now_ns);
         // An empty response ends a streamed response, but an empty stored message must not end a pull request.
         let bytes = message.body.len() + usize::from(is_delivery(message.reply));
         let found = self.services.match_response(account, message.subject, bytes, now_ns);
         let Some((id, mut response)) = found else { return 0 };
-        if let Some(sample) = response.sample.take() {
-            let conn = self.conns.get(message.from).filter(|conn| conn.kind == ConnKind::Client);
-            let responder = conn.map(|conn| {
-                let metadata = conn.admission.metadata.clone();
-                Box::new(Responder { cid: conn.admission.cid, metadata, rtt_ns: conn.rtt_ns })
-            });
+        if let Some(mut sample) = response.sample.take() {
+            sample.reply = message.subject.into();
+            let responder = self.responder_of(message);
             report_latency(&mut self.conns, account, sample, Outcome::Responded, responder, now_ns);
         }
         let open = self.register_service_reply(
