@@ -11,9 +11,9 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Set
 
 import trio
 
+from services.shared.config.jwt.account_changes import AccountChanges
 from services.shared.config.jwt.active_accounts import summarize_account, take_parsed
 from services.shared.config.options.node import Options
-from services.shared.config.reload.account_changes import AccountChanges
 from services.shared.process.control import ApplyJwts, ReloadOutcome
 
 

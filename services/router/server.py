@@ -57,7 +57,7 @@ from services.shared.process.role_plan import (
 if TYPE_CHECKING:
     from services.router.leafnodes.service import LeafnodeService
     from services.router.listeners.client_listeners import Handshakers
-    from services.shared.config.reload.account_changes import AccountChanges
+    from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.engine.events import Delivery
 
 JETSTREAM_STARTUP_TIMEOUT_S = 10.0

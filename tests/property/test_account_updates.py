@@ -13,12 +13,12 @@ from services.resolver.activation import AccountActivator
 from services.router.config.account_changes import with_account_changes
 from services.router.config.compiler import compile_router_config
 from services.router.connections.connect_handler import RouterConfig
+from services.shared.config.jwt.account_changes import AccountTable
 from services.shared.config.jwt.active_accounts import parse_account_jwt, take_parsed
 from services.shared.config.jwt.loaded_accounts import LoadedAccounts
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.node import Options
-from services.shared.config.reload.account_changes import AccountTable
 from tests.golden.manual_router import IDENTITY
 from tests.kit.call_counts import count_calls
 from tests.kit.config_files import load

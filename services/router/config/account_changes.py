@@ -1,4 +1,4 @@
-"""Compile changed accounts into an existing `RouterConfig` without visiting the other accounts (ADR-0039)."""
+"""Compile changed accounts into an existing `RouterConfig` without visiting the other accounts (ADR-0038)."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import TypeVar
 from msgspec.structs import replace
 
 from services.router.connections.connect_handler import RouterConfig
+from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
 from services.shared.config.options.node import Options
-from services.shared.config.reload.account_changes import AccountChanges, AccountTable
 
 _T = TypeVar("_T")
 

@@ -25,7 +25,7 @@ from services.shared.process.role_plan import (
 
 if TYPE_CHECKING:
     from services.router.auth.directory import AuthDirectory
-    from services.shared.config.reload.account_changes import AccountChanges, AccountTable
+    from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
 
 
 class LiveConfig:
@@ -67,7 +67,7 @@ class LiveConfig:
         """Apply changed accounts and reauthorize their clients. Raise ValueError if they are invalid."""
         # Lazy imports: only needed with a resolver.
         from services.router.config.account_changes import with_account_changes
-        from services.shared.config.reload.account_changes import AccountTable
+        from services.shared.config.jwt.account_changes import AccountTable
 
         table = self._accounts = self._accounts or AccountTable(self._options)
         table.apply(changes)

@@ -21,8 +21,8 @@ from services.shared.process.role_plan import RolePlan
 from services.shared.telemetry.log import Level
 
 if TYPE_CHECKING:
+    from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.config.options.accounts import AccountOptions
-    from services.shared.config.reload.account_changes import AccountChanges
 
 FRAME_BYTES_MAX: Final = 256 * 1024 * 1024
 LOG_PENDING_BYTES_MAX: Final = 1024 * 1024

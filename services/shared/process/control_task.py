@@ -70,7 +70,7 @@ async def _read_commands(
                 case Start():
                     continue
                 case ChangeAccounts():
-                    from services.shared.config.reload.account_changes import AccountTable
+                    from services.shared.config.jwt.account_changes import AccountTable
 
                     table = table or AccountTable(options)
                     table.apply(record.changes)

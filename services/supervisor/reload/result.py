@@ -14,7 +14,7 @@ from services.shared.config.options.node import Options
 from services.shared.telemetry.log import Level
 
 if TYPE_CHECKING:
-    from services.shared.config.reload.account_changes import AccountChanges
+    from services.shared.config.jwt.account_changes import AccountChanges
 
 
 class ReloadError(Exception):

@@ -1,4 +1,4 @@
-"""Applies account JWTs to a running node, validating only the accounts that they can affect (ADR-0039).
+"""Applies account JWTs to a running node, validating only the accounts that they can affect (ADR-0038).
 
 A JWT affects its account and the accounts that import from it, directly or not. Validating those also needs their
 exporters, whose only possible change is the list of importers of a private export.
@@ -12,12 +12,12 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
+from services.shared.config.jwt.account_changes import AccountChanges, AccountTable
 from services.shared.config.jwt.active_accounts import cache_parsed, find_exporters, parse_account_jwt
 from services.shared.config.jwt.pushed_accounts import with_changed_accounts
 from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.options.imports_exports import Export
 from services.shared.config.options.node import Options
-from services.shared.config.reload.account_changes import AccountChanges, AccountTable
 from services.shared.identity.errors import ClaimsError
 
 _ExportT = TypeVar("_ExportT", bound=Export)
