@@ -21,3 +21,7 @@ class CertificateError(IdentityError):
 
 class ClaimsError(IdentityError):
     """A JWT is malformed, has a bad signature or has invalid claims. The message never includes the token."""
+
+
+class ClaimsRuleError(ClaimsError):
+    """A JWT is well-formed, but its claims break a validation rule."""

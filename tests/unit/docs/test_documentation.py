@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from msgspec.structs import fields
 
 from services.cli.main import TOOLS
 from services.shared.config.options.node import FleetOptions
@@ -59,7 +58,7 @@ def test_reference_matches_help(subcommand: str) -> None:
 
 def test_reference_lists_fleet_options() -> None:
     section = (ROOT / "docs/reference.md").read_text().partition("## The fleet block\n")[2].partition("\n#")[0]
-    assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == {field.name for field in fields(FleetOptions)}
+    assert set(re.findall(r"^\| `(\w+)", section, re.MULTILINE)) == set(FleetOptions.__struct_fields__)
 
 
 def test_compatibility_lists_unsupported_options() -> None:

@@ -30,7 +30,7 @@ from services.shared.config.options.imports_exports import (
     StreamImport,
 )
 from services.shared.config.options.mappings import MappingDestination, SubjectMapping
-from services.shared.identity.errors import ClaimsError
+from services.shared.identity.errors import ClaimsError, ClaimsRuleError
 from services.shared.identity.jwt_validation import Claims, get_claim, get_objects, get_strings
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.identity.permissions import UNLIMITED
@@ -51,7 +51,7 @@ def build_account_options(claims: Claims, *, jwt: str) -> AccountOptions:
     if not is_public(claims.subject, KeyKind.ACCOUNT):
         raise ClaimsError(f"{quote(claims.subject)} is not an account public key")
     if errors := list(islice(account_errors(claims), ERRORS_MAX)):
-        raise ClaimsError(" ".join(errors))
+        raise ClaimsRuleError(" ".join(errors))
     exports, import_blocks = tuple(map(_export, get_objects(nats, "exports"))), get_objects(nats, "imports")
     imports = tuple(map(_import, import_blocks))
     tokens = [get_claim(block, "token", str) for block in import_blocks]
@@ -203,7 +203,7 @@ def _mappings(block: Mapping[str, Any]) -> Iterator[SubjectMapping]:
         )
         error = find_mapping_error(source=source, destinations=destinations)
         if error is not None:
-            raise ClaimsError(f"mapping {quote(source)}: {error}")
+            raise ClaimsRuleError(f"mapping {quote(source)}: {error}")
         yield SubjectMapping(source=source, destinations=destinations)
 
 
@@ -215,7 +215,7 @@ def _signing_keys(keys: list[Any]) -> Iterator[SigningKey]:
         if kind != _SCOPE:
             raise ClaimsError(f"unknown signing key scope {json.dumps(kind)}")
         if not isinstance(key, str) or not is_public(key, KeyKind.ACCOUNT):
-            raise ClaimsError(f"{json.dumps(key)} is not a valid account signing key")
+            raise ClaimsRuleError(f"{json.dumps(key)} is not a valid account signing key")
         # A changed template closes its users, so omitting a default limit must not count as a change.
         template = dict.fromkeys(("subs", "data", "payload"), -1) | get_claim(scope, "template", dict)
         yield SigningKey(key=key, template=json.dumps(template, sort_keys=True) if scope is entry else "")

@@ -14,7 +14,7 @@ from services.shared.config.options.accounts import AccountOptions
 from services.shared.config.schema.rules import Entry, go_type
 from services.shared.config.syntax.parser import Value
 from services.shared.files.text import TextEncodingError, decode_trimmed_lines
-from services.shared.identity.errors import ClaimsError
+from services.shared.identity.errors import ClaimsError, ClaimsRuleError
 from services.shared.identity.jwt_validation import Claims, extract_jwt, get_claim, get_strings, verify_jwt
 from services.shared.identity.nkeys import KeyKind, is_public
 from services.shared.telemetry.release import COMPATIBLE_RELEASE
@@ -109,8 +109,10 @@ def parse_preloads(entry: Entry) -> tuple[AccountOptions, ...]:
     for key, value in data.items():
         try:
             accounts.append(_account(key, value))
-        except ClaimsError as error:
+        except ClaimsRuleError as error:
             entry.context.ignored_options.append(f"Account [{key}] has validation issues and is not loaded: {error}")
+        except ClaimsError as error:
+            entry.context.diagnostics.add_error(f"account {key} cannot be loaded: {error}", at=value.at)
         except OptionError as error:
             entry.context.diagnostics.add_error(error.message, at=error.at)
     return tuple(accounts)
