@@ -26,6 +26,7 @@ UNLIMITED_ACCOUNT = {
 }
 UNLIMITED_USER = {"subs": -1, "data": -1, "payload": -1}
 HEADER = {"typ": "JWT", "alg": "ed25519-nkey"}
+_STARTED_S = int(time.time())
 
 
 class Issuer:
@@ -70,8 +71,8 @@ def _encode_segment(value: dict[str, Any]) -> str:
 
 
 def operator_jwt(operator: Issuer, **claims: Any) -> str:
-    """Return a self-signed operator JWT."""
-    return operator.issue(operator.public, {"type": "operator", "version": 2, **claims}, name="O")
+    """Return a self-signed operator JWT. Equal claims give an equal JWT, because a reload rejects a changed operator."""
+    return operator.issue(operator.public, {"type": "operator", "version": 2, **claims}, name="O", iat=_STARTED_S)
 
 
 def account_jwt(
