@@ -6,6 +6,7 @@ Top-level imports are limited to what is needed to fork the first role. The rest
 from __future__ import annotations
 
 import os
+import signal
 import sys
 import time
 from collections.abc import Collection, Mapping
@@ -26,6 +27,7 @@ from services.supervisor.lifecycle.signals import HANDLED_SIGNALS
 from services.supervisor.log.writer import LogWriter
 from services.supervisor.node.roles import ROLES, RoleSpec
 from services.supervisor.node.startup import StartError, open_node
+from services.supervisor.process.preload import list_shared_modules, preload
 from services.supervisor.process.role_process import RoleProcess, fork
 from services.supervisor.reload.result import ReloadFunction
 
@@ -82,8 +84,7 @@ def run_node(launch: LaunchConfig) -> int:
         log.close()
         return EXIT_FAILED
     identity = _make_identity(options)
-    forked = {role: launch.preforked.get(role.name) or fork(role) for role in node.plan.roles}
-    _release_unused_roles(launch.preforked, used=forked.values())
+    forked = _fork_roles(node.plan.roles, launch.preforked)
 
     # Send the roles their plans first, so that they start up while the remaining modules are imported.
     running = {role.name: RoleProcess(role, process, incarnation=0) for role, process in forked.items()}
@@ -118,10 +119,21 @@ def run_node(launch: LaunchConfig) -> int:
     return code
 
 
+def _fork_roles(roles: Collection[RoleSpec], preforked: Mapping[str, ForkedRole]) -> dict[RoleSpec, ForkedRole]:
+    """Return a process for each role. A preforked one is not used if it would miss libraries that the roles share."""
+    shared = list_shared_modules(roles)
+    usable = {} if shared else {role.name: preforked[role.name] for role in roles if role.name in preforked}
+    _release_unused_roles(preforked, used=usable.values())
+    preload(shared)
+    return {role: usable.get(role.name) or fork(role) for role in roles}
+
+
 def _release_unused_roles(preforked: Mapping[str, ForkedRole], *, used: Collection[ForkedRole]) -> None:
-    """Close the control channels of preforked roles that are not needed, which makes them exit."""
+    """Stop the preforked roles that are not needed."""
     for forked in preforked.values():
         if forked not in used:
+            os.kill(forked.pid, signal.SIGKILL)
+            os.waitpid(forked.pid, 0)
             os.close(forked.control)
             os.close(forked.output)
 

@@ -6,7 +6,6 @@ Everything here raises ValueError for a file that is corrupt or truncated.
 from __future__ import annotations
 
 import io
-import tarfile
 from collections.abc import Iterable, Iterator
 from functools import partial
 from itertools import chain
@@ -144,6 +143,8 @@ def _open_tar(file: IO[bytes], bounds: StreamBounds) -> Backup:
 
 
 def _tar_members(file: IO[bytes]) -> Iterator[_TarMember]:
+    import tarfile  # Imported lazily: it takes 0.4 MiB, and only older backups need it.
+
     try:
         with tarfile.open(fileobj=io.BufferedReader(_Decompressor(file)), mode="r|") as tar:
             for member in tar:

@@ -16,6 +16,16 @@ JETSTREAM: Final = "jetstream"
 RESOLVER: Final = "resolver"
 """Values for `RoleSpec.needs` other than listener names: JetStream is enabled, or an account resolver is configured."""
 
+_TRIO: Final = (
+    "trio",
+    "hmac",
+    "services.shared.accounts.registry",
+    "services.shared.process.control_task",
+    "services.shared.role_link.trio_dialer",
+    "services.shared.system.requests",
+)
+"""The event loop, and the largest modules that the roles which run on it have in common."""
+
 
 class RoleSpec(Struct, frozen=True, kw_only=True):
     """The definition of one role.
@@ -23,7 +33,8 @@ class RoleSpec(Struct, frozen=True, kw_only=True):
     `module` must provide `run(plan) -> int`. The node is ready when all `essential` roles are ready, and lame duck mode
     ends when they have all finished. `link` selects the role's end of the socket pair used to pass role links:
     `OPENS_LINKS` or `ACCEPTS_LINKS`. On shutdown, roles with a lower `stop_stage` exit before the next stage is
-    stopped. `number` numbers the routers from 1 and is 0 for other roles.
+    stopped. `number` numbers the routers from 1 and is 0 for other roles. `libraries` are imported before the fork
+    if another role of the node has them too.
     """
 
     name: str
@@ -36,6 +47,7 @@ class RoleSpec(Struct, frozen=True, kw_only=True):
     stop_stage: int = 0
     stop_grace_ns: int = 5_000_000_000
     number: int = 0
+    libraries: tuple[str, ...] = ()
 
 
 ROLES: Final = (
@@ -48,6 +60,7 @@ ROLES: Final = (
         essential=True,
         stop_stage=1,
         number=1,
+        libraries=_TRIO,
     ),
     RoleSpec(
         name="jetstream_node",
@@ -56,6 +69,7 @@ ROLES: Final = (
         needs=(JETSTREAM,),
         essential=True,
         link=OPENS_LINKS,
+        libraries=_TRIO,
     ),
     RoleSpec(
         name="resolver",
@@ -65,6 +79,7 @@ ROLES: Final = (
         needs=(RESOLVER,),
         link=OPENS_LINKS,
         essential=True,
+        libraries=_TRIO,
     ),
     RoleSpec(
         name="monitor",
