@@ -20,6 +20,7 @@ API_LEVEL: Final = 5
 REQUIRED_LEVEL: Final = "_nats.req.level"
 _LEVEL: Final = "_nats.level"
 _VERSION: Final = "_nats.ver"
+_VERSIONS: Final = {_LEVEL: str(API_LEVEL), _VERSION: COMPATIBLE_RELEASE}
 NAME_CHARS_MAX: Final = 255
 DESCRIPTION_BYTES_MAX: Final = 4096
 METADATA_BYTES_MAX: Final = 131_072
@@ -29,14 +30,15 @@ _INVALID_NAME_CHARS: Final = re.compile(r"[ \t\r\n\f.*>\\/]")
 def render_config(config: ConfigT, *, versions: bool = False) -> JsonObject:
     """Render a configuration for a response. With `versions`, add the server version and API level to its metadata."""
     if versions:
-        metadata = config.metadata | {_LEVEL: str(API_LEVEL), _VERSION: COMPATIBLE_RELEASE}
-        config = replace(config, metadata=dict(sorted(metadata.items())))
+        config = replace(config, metadata=dict(sorted((config.metadata | _VERSIONS).items())))
     rendered: JsonObject = to_json(config)
     return rendered
 
 
 def with_api_level(config: ConfigT, level: int) -> ConfigT:
     """Return the configuration with its required API level set, discarding version metadata echoed by the client."""
+    if not config.metadata:
+        return replace(config, metadata={REQUIRED_LEVEL: str(level)})
     user_metadata = {
         name: text for name, text in config.metadata.items() if name not in (_LEVEL, _VERSION, REQUIRED_LEVEL)
     }

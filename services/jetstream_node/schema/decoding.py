@@ -1,7 +1,8 @@
 """Decodes JSON into structs with the behaviour and error messages of Go's `encoding/json`.
 
 Decoders are derived from the annotations (see `fields`). Missing and null fields get their defaults. Error messages
-name a struct by its `go_type` class attribute, or else by its class name.
+name a struct by its `go_type` class attribute, or else by its class name. msgspec decodes the common case
+(see `plain_types`).
 """
 
 from __future__ import annotations
@@ -14,10 +15,20 @@ from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, Union, get_args, get_origin
 
+import msgspec
 from msgspec import Struct
 
 from services.jetstream_node.schema.errors import invalid_json
-from services.jetstream_node.schema.fields import Choice, GoType, JsonObject, Verbatim, list_fields
+from services.jetstream_node.schema.fields import (
+    INTEGER_RANGES,
+    TIME_PATTERN,
+    Choice,
+    GoType,
+    JsonObject,
+    Verbatim,
+    list_fields,
+)
+from services.jetstream_node.schema.plain_types import plain_type
 from services.shared.wire.quote import quote
 
 T = TypeVar("T")
@@ -25,14 +36,7 @@ T = TypeVar("T")
 _Decoder: TypeAlias = Callable[[Any, str], Any]
 """Takes a JSON value and its path for error messages. Raises ValueError."""
 
-_INTEGERS: Final = {
-    "int": (-(1 << 63), (1 << 63) - 1),
-    "int64": (-(1 << 63), (1 << 63) - 1),
-    "int32": (-(1 << 31), (1 << 31) - 1),
-    "uint64": (0, (1 << 64) - 1),
-    "time.Duration": (-(1 << 63), (1 << 63) - 1),
-}
-_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[+-]\d\d:\d\d)")
+_TIME: Final = re.compile(TIME_PATTERN)
 _SYNTAX_CONTEXTS: Final = (
     ("Expecting property name", "looking for beginning of object key string"),
     ("Illegal trailing comma before end of object", "looking for beginning of object key string"),
@@ -77,6 +81,26 @@ def decode(body: bytes, kind: type[T], *, strict: bool) -> T:
     """Decode a request body. Raise ApiError with Go's error message if it is invalid."""
     if not body.strip():
         return kind()
+    plain: T | None = _build_plain_decoder(kind)(body)
+    return _decode_request(body, kind, strict=strict) if plain is None else plain
+
+
+@cache
+def _build_plain_decoder(kind: Any) -> Callable[[bytes], Any]:
+    """Return a decoder whose result is None unless the body is valid and plain."""
+    check, build = msgspec.json.Decoder(plain_type(kind, is_request=True)).decode, msgspec.json.Decoder(kind).decode
+
+    def decode_plain(body: bytes) -> Any:
+        try:
+            check(body)
+            return build(body)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            return None
+
+    return decode_plain
+
+
+def _decode_request(body: bytes, kind: type[T], *, strict: bool) -> T:
     try:
         value = json.loads(body, parse_float=_Number)
     except (ValueError, RecursionError) as error:
@@ -97,8 +121,14 @@ def from_json(value: object, kind: type[T]) -> T:
 
     Unknown fields are ignored unless the struct sets `forbid_unknown_fields`.
     """
-    decoded: T = _decode(value, kind, _Mode.INTERNAL)
+    decoded: T = _build_internal_decoder(kind)(value)
     return decoded
+
+
+@cache
+def _build_internal_decoder(kind: Any) -> Callable[[object], Any]:
+    decoder, path = _build_decoder(kind, _Mode.INTERNAL), _name(kind)
+    return lambda value: decoder(value, path)
 
 
 def variant_from_json(value: object, variants: object) -> Any:
@@ -175,7 +205,24 @@ def _build_struct_decoder(kind: Any, mode: _Mode) -> _Decoder:
         except TypeError as error:  # a required field is missing
             raise ValueError(f"{path}: {error}") from None
 
-    return decode_struct
+    return _try_plain_first(kind, decode_struct) if is_internal else decode_struct
+
+
+def _try_plain_first(kind: Any, decoder: _Decoder) -> _Decoder:
+    plain = plain_type(kind, is_request=False)
+    try:
+        msgspec.json.Decoder(kind)
+    except TypeError:  # an annotation that msgspec does not support
+        return decoder
+
+    def decode_plain(value: Any, path: str) -> Any:
+        try:
+            msgspec.convert(value, plain)
+            return msgspec.convert(value, kind)
+        except (msgspec.ValidationError, UnicodeError):
+            return decoder(value, path)
+
+    return decode_plain
 
 
 def _name(kind: Any) -> str:
@@ -229,7 +276,7 @@ def _decode_scalar(kind: type, go_type: str, value: Any, path: str) -> Any:
 
 
 def _decode_integer(go_type: str, value: Any, path: str) -> int:
-    minimum, maximum = _INTEGERS[go_type]
+    minimum, maximum = INTEGER_RANGES[go_type]
     if type(value) is not int or not minimum <= value <= maximum:
         raise _type_error(value, path, go_type)
     return value
@@ -254,7 +301,7 @@ def _decode_time(value: Any, path: str) -> str:
 
 def _type_error(value: Any, path: str, expected: str) -> Exception:
     actual = _json_type(value)
-    if actual == "number" and expected in _INTEGERS:
+    if actual == "number" and expected in INTEGER_RANGES:
         actual = f"number {value}"
     return ValueError(f"json: cannot unmarshal {actual} into Go struct field {path} of type {expected}")
 

@@ -2,30 +2,60 @@
 
 from __future__ import annotations
 
-from types import NoneType
-from typing import Any, Final
+from collections.abc import Callable
+from functools import cache
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from services.jetstream_node.schema.fields import JsonObject, Verbatim, list_fields
-
-_SCALARS: Final = frozenset({str, int, bool, NoneType})
 
 
 def to_json(value: object) -> Any:
     """Convert a value to dicts, lists and scalars. Dicts must already hold only JSON values."""
     if isinstance(value, Struct):
-        tag, body = value.__struct_config__.tag, _encode_fields(value)
-        return body if tag is None else {tag: body}
-    return [to_json(item) for item in value] if isinstance(value, list | tuple) else value
+        kind: Any = type(value)
+        return _build_encoder(kind)(value)
+    return [to_json(item) for item in value] if isinstance(value, (list, tuple)) else value
 
 
-def _encode_fields(struct: Struct) -> object:
-    encoded: JsonObject = dict(struct.given_keys) if isinstance(struct, Verbatim) else {}
-    for name, key, _, omitted, is_inline in list_fields(type(struct)):
-        value = getattr(struct, name)
-        if is_inline:
-            return to_json(value)
-        if value != omitted or key in encoded:
-            encoded[key] = value if type(value) in _SCALARS else to_json(value)
+@cache
+def _build_encoder(kind: Any) -> Callable[[Any], object]:
+    tag, encode = kind.__struct_config__.tag, _build_fields_encoder(kind)
+    return encode if tag is None else lambda struct: {tag: encode(struct)}
+
+
+def _build_fields_encoder(kind: Any) -> Callable[[Any], object]:
+    fields = list_fields(kind)
+    if issubclass(kind, Verbatim):
+        return _encode_verbatim
+    if fields and fields[0].is_inline:
+        return lambda struct: to_json(getattr(struct, fields[0].name))
+    keys, defaults = [field.key for field in fields], [field.omitted for field in fields]
+    nested_keys = [field.key for field in fields if not _is_json(field.annotation)]
+
+    def encode_fields(struct: Struct) -> JsonObject:
+        values = zip(keys, astuple(struct), defaults, strict=True)
+        encoded = {key: value for key, value, omitted in values if value is not omitted and value != omitted}
+        for key in nested_keys:
+            if key in encoded:
+                encoded[key] = to_json(encoded[key])
+        return encoded
+
+    return encode_fields
+
+
+def _is_json(annotation: Any) -> bool:
+    """Return whether values of this type need no conversion."""
+    kind = get_args(annotation)[0] if get_origin(annotation) is Annotated else annotation
+    return kind in (str, int, bool) or get_origin(kind) in (Literal, dict)
+
+
+def _encode_verbatim(struct: Verbatim) -> JsonObject:
+    encoded: JsonObject = dict(struct.given_keys)
+    for field in list_fields(type(struct)):
+        value = getattr(struct, field.name)
+        if value != field.omitted or field.key in encoded:
+            encoded[field.key] = to_json(value)
     return encoded

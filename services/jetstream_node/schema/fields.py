@@ -7,12 +7,22 @@ A struct with a `tag` has the form `{tag: fields}`, like an enum variant in the 
 from __future__ import annotations
 
 from functools import cache
-from typing import Annotated, Any, Generic, NamedTuple, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, Final, Generic, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 from msgspec import Struct
 
 T = TypeVar("T")
+
+INTEGER_RANGES: Final = {
+    "int": (-(1 << 63), (1 << 63) - 1),
+    "int64": (-(1 << 63), (1 << 63) - 1),
+    "int32": (-(1 << 31), (1 << 31) - 1),
+    "uint64": (0, (1 << 64) - 1),
+    "time.Duration": (-(1 << 63), (1 << 63) - 1),
+}
+"""The minimum and maximum of each Go integer type."""
+TIME_PATTERN: Final = r"\d{4}-\d\d-\d\d[Tt]\d\d:\d\d:\d\d(\.\d+)?([Zz]|[+-]\d\d:\d\d)"
 
 
 class GoType(Struct, frozen=True):
@@ -81,5 +91,5 @@ class Call(Struct, Generic[T], frozen=True, omit_defaults=True):
     @classmethod
     def result_type(cls) -> type[T]:
         """Return the type argument of the base class."""
-        result: type[T] = get_args(vars(cls)["__orig_bases__"][0])[0]
+        result: type[T] = cls.__dict__["__orig_bases__"][0].__args__[0]
         return result
