@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 import re
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, TypeAlias
+from collections.abc import Mapping, Sequence
+from typing import Final, cast
 
 from msgspec import Struct
 
@@ -17,6 +18,7 @@ from services.jetstream_node.api.calls import (
 )
 from services.jetstream_node.api.cluster_handlers import ClusterHandlers
 from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
+from services.jetstream_node.api.handlers import AsyncHandler, BatchHandler, Handler, Payload, SyncHandler
 from services.jetstream_node.api.import_handler import ImportHandler
 from services.jetstream_node.api.request import Request
 from services.jetstream_node.api.rescue_handler import RescueHandler
@@ -28,9 +30,7 @@ from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.identity import build_identity_response_header, parse_identity
 from services.jetstream_node.streams.registry import Account
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json
-
-Handler: TypeAlias = Callable[[Request], Awaitable[JsonObject]]
+from services.shared.wire.json_text import encode_large_json
 
 _TYPE: Final = "io.nats.jetstream.api.v1"
 _SYSTEM_RESPONSE: Final = "system_response"
@@ -76,32 +76,30 @@ MUTATION_PREFIXES: Final = (
 """Subject prefixes of requests that modify a stream. These are serialized per stream."""
 
 
-class ApiEndpoint(Struct, frozen=True):
+class ApiEndpoint:
     """An API endpoint. `handler` is None if it needs a cluster and this node is standalone."""
 
-    pattern: str
-    response_type: str
-    handler: Handler | None = None
-
-    @property
-    def is_stream_scoped(self) -> bool:
+    def __init__(self, pattern: str, response_type: str, handler: Handler | None = None) -> None:
+        self.pattern: Final = pattern
+        self.response_type: Final = response_type
+        self.handler: Final = handler
+        self.is_async: Final = inspect.iscoroutinefunction(handler)
+        """Whether the handler is an `AsyncHandler`."""
+        self.is_stream_scoped: Final = pattern in STREAM_LEADER_ENDPOINTS
         """Whether the leader of the stream named in the subject handles the request."""
-        return self.pattern in STREAM_LEADER_ENDPOINTS
-
-    @property
-    def is_mutation(self) -> bool:
+        self.is_mutation: Final = pattern.startswith(MUTATION_PREFIXES)
         """Whether the request modifies a stream or one of its consumers."""
-        return self.pattern.startswith(MUTATION_PREFIXES)
-
-    @property
-    def is_info(self) -> bool:
+        self.is_info: Final = response_type.endswith(("_info_response", "_names_response", "_list_response"))
         """Whether the request counts against `info_queue_limit` instead of `request_queue_limit`."""
-        return self.response_type.endswith(("_info_response", "_names_response", "_list_response"))
-
-    @property
-    def is_idempotent(self) -> bool:
+        self.is_idempotent: Final = pattern.startswith(
+            ("STREAM.CREATE", "STREAM.UPDATE", "CONSUMER.CREATE", "CONSUMER.DURABLE")
+        )
         """Whether the request is safe to execute twice."""
-        return self.pattern.startswith(("STREAM.CREATE", "STREAM.UPDATE", "CONSUMER.CREATE", "CONSUMER.DURABLE"))
+        self._wildcards = pattern.count("*")
+
+    def accepts(self, args: tuple[str, ...]) -> bool:
+        """Return whether the tokens after the pattern's literal prefix match its wildcards."""
+        return bool(args) if self.pattern[-1] == ">" else len(args) == self._wildcards
 
     def lock_scope(self, args: tuple[str, ...]) -> str:
         """Return the name of the consumer to lock, or an empty string to lock the whole stream."""
@@ -194,56 +192,54 @@ class ApiDispatcher:
         Return the endpoint and the tokens that its wildcards matched.
         """
         for length in range(min(len(tokens), 3), 0, -1):
-            endpoint = self._endpoints.get(".".join(tokens[:length]))
-            if endpoint is None:
-                continue
-            rest = tokens[length:]
-            wildcards = endpoint.pattern.split(".")[length:]
-            matches = len(rest) >= 1 if wildcards == [">"] else len(rest) == len(wildcards)
-            return (endpoint, tuple(rest)) if matches else None
+            if (endpoint := self._endpoints.get(".".join(tokens[:length]))) is not None:
+                args = tuple(tokens[length:])
+                return (endpoint, args) if endpoint.accepts(args) else None
         return None
 
     async def dispatch(
         self, account: Account, tokens: list[str], *, headers: bytes, body: bytes, now_ns: int, reply: bytes = b""
     ) -> Response | None:
-        """Execute a request and return the response, or None if no response should be sent."""
+        """Match and execute a request. Return the response, or None if no response should be sent."""
         matched = self.find(tokens)
         if matched is None:
             return None
         endpoint, args = matched
+        request = Request(account=account, args=args, body=body, now_ns=now_ns, headers=headers, reply=reply)
+        return await self.execute(endpoint, request)
+
+    async def execute(self, endpoint: ApiEndpoint, request: Request) -> Response | None:
+        """Execute a request with a handler of any form. Return None if no response should be sent."""
+        account = request.account
         if endpoint.pattern in SYSTEM_ENDPOINTS:
-            is_own_stream = endpoint.pattern.startswith("ACCOUNT.STREAM.") and args[0] == account.name
+            is_own_stream = endpoint.pattern.startswith("ACCOUNT.STREAM.") and request.args[0] == account.name
             if not (account.is_system or is_own_stream) or endpoint.handler is None:
                 return None
         elif account.is_system and endpoint.pattern != "INFO":
-            return Response(
-                body=_encode_response(
-                    _SYSTEM_RESPONSE, {"error": ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT).to_json()}
-                )
-            )
+            error = ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT).to_json()
+            return Response(body=_encode_response(_SYSTEM_RESPONSE, {"error": error}))
         try:
-            if endpoint.pattern != "CONSUMER.INFO.*.*" or is_empty(body):  # its handler rejects a body first
-                _check_level(headers)
-            if account.limits is None and endpoint.pattern not in SYSTEM_ENDPOINTS:
-                raise ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT)
-            if endpoint.handler is None:
-                raise ApiError(ErrorCode.CLUSTER_REQUIRED)
-            request = Request(account=account, args=args, body=body, now_ns=now_ns, headers=headers, reply=reply)
-            payload = await endpoint.handler(request)
+            _check_request(endpoint, request)
+            if endpoint.is_async:
+                payload = await cast("AsyncHandler", endpoint.handler)(request)
+            else:
+                payload = (await prepare_batch(endpoint, [request]))(request)
         except ApiError as error:
-            if endpoint.pattern in _SILENT and error.err_code in (
-                ErrorCode.CONSUMER_NOT_FOUND,
-                ErrorCode.STREAM_NOT_FOUND,
-            ):
-                return None
-            return self.reject(account, endpoint, error)
-        counted = endpoint.pattern not in _UNCOUNTED
-        account.requests += counted
-        return Response(
-            body=_encode_response(endpoint.response_type, payload),
-            headers=_build_headers(endpoint, request, payload),
-            counted=counted,
-        )
+            return self._fail(account, endpoint, error)
+        return _succeed(endpoint, request, payload)
+
+    def answer(self, endpoint: ApiEndpoint, request: Request, handler: SyncHandler) -> Response | None:
+        """Like `execute`, with a handler that does not wait. Not for the system account or its endpoints."""
+        try:
+            _check_request(endpoint, request)
+            payload = handler(request)
+        except ApiError as error:
+            return self._fail(request.account, endpoint, error)
+        return _succeed(endpoint, request, payload)
+
+    def _fail(self, account: Account, endpoint: ApiEndpoint, error: ApiError) -> Response | None:
+        is_missing = error.err_code in (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND)
+        return None if is_missing and endpoint.pattern in _SILENT else self.reject(account, endpoint, error)
 
     def reject(self, account: Account, endpoint: ApiEndpoint, error: ApiError) -> Response:
         """Count a failed request and build its error response."""
@@ -253,6 +249,33 @@ class ApiDispatcher:
         return Response(
             body=_encode_response(endpoint.response_type, {"error": error.to_json(), **extra}), err_code=error.err_code
         )
+
+
+async def prepare_batch(endpoint: ApiEndpoint, requests: Sequence[Request]) -> SyncHandler:
+    """Return the function that answers these requests. The endpoint's handler must not be an `AsyncHandler`."""
+    if isinstance(endpoint.handler, BatchHandler):
+        return await endpoint.handler.prepare(requests)
+    return cast("SyncHandler", endpoint.handler)
+
+
+def _check_request(endpoint: ApiEndpoint, request: Request) -> None:
+    if endpoint.pattern != "CONSUMER.INFO.*.*" or is_empty(request.body):  # its handler rejects a body first
+        _check_level(request.headers)
+    if request.account.limits is None and endpoint.pattern not in SYSTEM_ENDPOINTS:
+        raise ApiError(ErrorCode.NOT_ENABLED_FOR_ACCOUNT)
+    if endpoint.handler is None:
+        raise ApiError(ErrorCode.CLUSTER_REQUIRED)
+
+
+def _succeed(endpoint: ApiEndpoint, request: Request, payload: Payload) -> Response:
+    counted = endpoint.pattern not in _UNCOUNTED
+    request.account.requests += counted
+    has_identity = endpoint.pattern in _WITH_IDENTITY and not isinstance(payload, bytes)
+    return Response(
+        body=_encode_response(endpoint.response_type, payload),
+        headers=_build_headers(request, cast("JsonObject", payload)) if has_identity else b"",
+        counted=counted,
+    )
 
 
 def literal_prefix(pattern: str) -> str:
@@ -271,13 +294,15 @@ def list_api_filters() -> list[str]:
     return ["*", "STREAM.>", "META.>", "SERVER.>", "ACCOUNT.>", *(f"{family}.>" for family in families)]
 
 
-def _encode_response(response_type: str, payload: JsonObject) -> bytes:
-    return encode_json({"type": f"{_TYPE}.{response_type}", **payload})
+def _encode_response(response_type: str, payload: Payload) -> bytes:
+    if isinstance(payload, bytes):
+        return b"".join((f'{{"type":"{_TYPE}.{response_type}"'.encode(), b"," if payload[2:3] else b"", payload[1:]))
+    return encode_large_json({"type": f"{_TYPE}.{response_type}", **payload})
 
 
-def _build_headers(endpoint: ApiEndpoint, request: Request, payload: JsonObject) -> bytes:
+def _build_headers(request: Request, payload: JsonObject) -> bytes:
     """Return the response headers: the stream identity for a mirror or source, otherwise none."""
-    config = payload["config"] if endpoint.pattern in _WITH_IDENTITY else {}
+    config = payload["config"]
     is_wanted = config.get("direct") or config.get("sourcing")
     if "reset_seq" in payload:
         is_wanted = parse_identity(request.headers) is not None
@@ -287,6 +312,6 @@ def _build_headers(endpoint: ApiEndpoint, request: Request, payload: JsonObject)
 
 def _check_level(headers: bytes) -> None:
     """Reject a request whose `Nats-Required-Api-Level` is invalid or above this server's level."""
-    required = _LEVEL.search(headers) if headers else None
+    required = _LEVEL.search(headers) if b"Nats-Required-Api-Level" in headers else None
     if required is not None and required[1] and not (_INTEGER.fullmatch(required[1]) and int(required[1]) <= API_LEVEL):
         raise ApiError(ErrorCode.API_LEVEL_REQUIRED)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections import Counter, deque
 from collections.abc import Callable
 from typing import Final, Generic, TypeVar
@@ -14,7 +15,9 @@ from services.shared.telemetry.log import Logger
 
 T = TypeVar("T")
 
-STARTS_PER_TURN: Final = 4
+TASKS_PER_TURN: Final = 8
+TURN_NS: Final = 500_000
+"""Time for which one queue may answer requests before the event loop runs other work."""
 QUEUE_BYTES_MAX: Final = 64 << 20
 REPORT_INTERVAL_S: Final = 1.0
 
@@ -24,39 +27,66 @@ class RequestQueue(Generic[T]):
 
     Each queue starts a few requests per turn of the event loop, so a long queue does not delay the others. The number
     of started requests has no limit of its own: those that wait for a leader must not block those of other streams.
+
+    `start` returns whether it started a task. `end_turn` is called after the waiting requests of one turn.
     """
 
-    def __init__(self, nursery: trio.Nursery, start: Callable[[T], None]) -> None:
+    def __init__(self, nursery: trio.Nursery, start: Callable[[T], bool], end_turn: Callable[[], None]) -> None:
         self._nursery = nursery
         self._start = start
+        self._end_turn = end_turn
         self._waiting: deque[T] = deque()
+        self._is_draining = False
         self._count = 0
         self._bytes = 0
+        self._tasks = 0
+        self._busy_ns = 0
 
     def offer(self, request: T, *, size_bytes: int, limit: int) -> bool:
         """Add a request, or return False if the queue is full. Requests start in the order of their arrival."""
         if self._count >= limit or self._bytes >= QUEUE_BYTES_MAX:
             return False
+        self._tasks = min(self._tasks, self._count)
         self._count += 1
         self._bytes += size_bytes
-        if not self._waiting and self._count <= STARTS_PER_TURN:
-            self._start(request)
-            return True
-        if not self._waiting:
-            self._nursery.start_soon(self._drain)
-        self._waiting.append(request)
+        self.schedule(request)
         return True
+
+    def schedule(self, request: T) -> None:
+        """Start a request that `offer` has accepted, now or in a later turn."""
+        if not self._is_draining and self._has_budget():
+            self._run(request)
+            return
+        self._waiting.append(request)
+        if not self._is_draining:
+            self._is_draining = True
+            self._nursery.start_soon(self._drain)
 
     def finish(self, *, size_bytes: int) -> None:
         """Release the space of a request that has been handled."""
         self._count -= 1
         self._bytes -= size_bytes
 
+    def _has_budget(self) -> bool:
+        return self._tasks < TASKS_PER_TURN and self._busy_ns < TURN_NS
+
+    def _run(self, request: T) -> None:
+        started_ns = time.perf_counter_ns()
+        if self._start(request):
+            self._tasks += 1
+        else:
+            self._busy_ns += time.perf_counter_ns() - started_ns
+
     async def _drain(self) -> None:
-        while self._waiting:
+        while True:
+            self._tasks = self._busy_ns = 0
+            while self._waiting and self._has_budget():
+                self._run(self._waiting.popleft())
+            self._end_turn()
+            if not self._waiting:
+                self._is_draining = False
+                return
             await trio.lowlevel.checkpoint()
-            for _ in range(min(STARTS_PER_TURN, len(self._waiting))):
-                self._start(self._waiting.popleft())
 
 
 class OverloadReporter:

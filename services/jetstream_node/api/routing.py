@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import Enum, auto
 from typing import Final
 
 import trio
@@ -32,6 +33,17 @@ _OFFLINE_ERRORS: Final = {
 """Error codes by endpoint for a stream whose hosts are all offline."""
 
 
+class Route(Enum):
+    """What is known about a request's responder without waiting."""
+
+    ELSEWHERE = auto()
+    """Another node responds."""
+    META_LEADER = auto()
+    """This node responds as the meta leader, once `confirm_meta_leadership` has succeeded."""
+    UNDECIDED = auto()
+    """Ask `should_handle`."""
+
+
 class RequestRouter:
     """Assigns stream requests to the stream's leader, and all others to the meta leader.
 
@@ -39,9 +51,18 @@ class RequestRouter:
     timeout every member returns an error, and the client uses the first.
     """
 
-    __slots__ = ("_caught_up", "_leaders", "_nodes", "_reconciler", "_store")
+    __slots__ = ("_caught_up", "_leaders", "_nodes", "_reconciler", "_standalone", "_store")
 
-    def __init__(self, store: StreamStore, leaders: LeaderTracker, reconciler: Reconciler, nodes: Membership) -> None:
+    def __init__(
+        self,
+        store: StreamStore,
+        leaders: LeaderTracker,
+        reconciler: Reconciler,
+        nodes: Membership,
+        *,
+        standalone: bool = False,
+    ) -> None:
+        self._standalone = standalone
         self._store = store
         self._leaders = leaders
         self._reconciler = reconciler
@@ -57,16 +78,33 @@ class RequestRouter:
         """This node's ID."""
         return self._leaders.local_id
 
+    def route(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Route:
+        """Decide the cases in which `should_handle` would not wait for a leader."""
+        if endpoint.pattern == "META.RESCUE" or self._nodes.conflict or not self._caught_up.is_set():
+            return Route.UNDECIDED
+        local_id = self._leaders.local_id
+        stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
+        group = stream.group if stream is not None and local_id in stream.assignment.hosts else META
+        leader = self._leaders.leader_of(group)
+        if leader != local_id:
+            return Route.ELSEWHERE if leader else Route.UNDECIDED
+        if group != META or self._leaders.is_transferring(META):
+            return Route.UNDECIDED
+        if stream is None:
+            return Route.META_LEADER
+        return Route.ELSEWHERE if any(map(self._nodes.is_stable, stream.assignment.hosts)) else Route.UNDECIDED
+
     async def should_handle(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
         """Return whether this node should handle the request. Raise ApiError if no node can at the moment."""
         if endpoint.pattern == "META.RESCUE":
             return True
         if self._nodes.conflict:
             raise ApiError(ErrorCode.UNAVAILABLE, self._nodes.conflict)
-        with trio.move_on_after(TIMEOUT_S) as scope:
-            await self._caught_up.wait()
-        if scope.cancelled_caught:
-            raise ApiError(ErrorCode.UNAVAILABLE)
+        if not self._caught_up.is_set():
+            with trio.move_on_after(TIMEOUT_S) as scope:
+                await self._caught_up.wait()
+            if scope.cancelled_caught:
+                raise ApiError(ErrorCode.UNAVAILABLE)
         while True:
             stream = account.streams.get(args[0]) if endpoint.is_stream_scoped else None
             if stream is not None and self._leaders.local_id not in stream.assignment.hosts:
@@ -80,7 +118,7 @@ class RequestRouter:
                 raise ApiError(ErrorCode.UNAVAILABLE)
             if leader != self._leaders.local_id:
                 return False
-            if group == META and not await self._confirm_meta_leadership():
+            if group == META and not await self.confirm_meta_leadership():
                 continue
             if was_leaderless and endpoint.pattern in _NOT_REPEATABLE:
                 raise ApiError(ErrorCode.UNAVAILABLE)  # the previous leader may have executed it
@@ -88,8 +126,10 @@ class RequestRouter:
                 await self._reconciler.wait_serving(group, timeout_s=TIMEOUT_S)
             return True
 
-    async def _confirm_meta_leadership(self) -> bool:
+    async def confirm_meta_leadership(self) -> bool:
         """Confirm leadership with a quorum. A partitioned leader could report an existing stream as missing."""
+        if self._standalone:
+            return True
         try:
             await self._store.confirm_leadership(META)
         except ApiError:

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Mapping
-from typing import Final
+from typing import Final, cast
 
 import trio
 from msgspec import Struct
-from msgspec.structs import replace
 
-from services.jetstream_node.api.dispatcher import ApiDispatcher, ApiEndpoint, Response, list_api_filters
+from services.jetstream_node.api.api_call import ApiCall
+from services.jetstream_node.api.calls import SYSTEM_ENDPOINTS
+from services.jetstream_node.api.dispatcher import ApiDispatcher, Response, list_api_filters, prepare_batch
+from services.jetstream_node.api.handlers import BatchHandler, SyncHandler
 from services.jetstream_node.api.locks import StreamLock, StreamLocks
 from services.jetstream_node.api.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.request_handoff import RequestHandoff, RequestKey, decode_handoff, encode_handoff
-from services.jetstream_node.api.request_info import parse_client, parse_requester_account
-from services.jetstream_node.api.routing import RequestRouter
+from services.jetstream_node.api.request_info import parse_requester_account
+from services.jetstream_node.api.responses import ResponseSender
+from services.jetstream_node.api.routing import RequestRouter, Route
 from services.jetstream_node.cluster.leaders import Transferee
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.streams.advisories import audit
 from services.jetstream_node.streams.registry import Account
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.subjects import api_prefixes
@@ -33,11 +35,9 @@ ATTEMPTS_MAX: Final = 5
 """Maximum number of attempts for a request interrupted by a leadership transfer."""
 
 
-class _PendingRequest(Struct, frozen=True, kw_only=True):
-    account: Account
-    tokens: list[str]
-    event: Delivery
-    attempts: int = 1
+class _BatchKey(Struct, frozen=True):
+    account: int
+    pattern: str
 
 
 class ApiServer:
@@ -62,9 +62,11 @@ class ApiServer:
         self._prefixes = api_prefixes(settings.domain)
         self._subscribed: set[int] = set()
         self._locks = StreamLocks()
-        self._handoffs: RequestHandoff[_PendingRequest] = RequestHandoff()
-        self._request_queues: dict[int, RequestQueue[_PendingRequest]] = {}
-        self._info_queues: dict[int, RequestQueue[_PendingRequest]] = {}
+        self._handoffs: RequestHandoff[ApiCall] = RequestHandoff()
+        self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
+        self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
+        self._batches: dict[_BatchKey, list[ApiCall]] = {}
+        self._responses = ResponseSender(publisher, server=settings.name, domain=settings.domain)
         self.overload: Final = OverloadReporter(publisher, log, server=settings.name)
         self._in_flight = 0
         self._idle = trio.Event()
@@ -95,134 +97,163 @@ class ApiServer:
                 await self._idle.wait()
 
     def on_message(self, event: Delivery) -> None:
-        """Handle a delivery that carries an API request or a handoff notice."""
+        """Handle a delivery that carries an API request or a handoff notice. Call `flush` after a series of them."""
         subject = event.subject.decode(errors="replace")
         if subject == self._handoff_subject:
             self._on_handoff(event.payload)
-            return
-        prefix = next((prefix for prefix in self._prefixes if subject.startswith(prefix)), "")
-        account = self._accounts.get(event.account)
-        if not prefix or account is None:
-            return
-        if account.is_system and parse_requester_account(event.headers) not in ("", account.name):
-            return  # duplicate: also delivered in the requester's account
-        self._start(_PendingRequest(account=account, tokens=subject.removeprefix(prefix).split("."), event=event))
+        elif (call := self._match(subject, event)) is not None:
+            self._admit(call)
 
-    def _start(self, request: _PendingRequest) -> None:
-        matched = self._dispatcher.find(request.tokens)
-        if matched is None:
-            return
-        endpoint, args = matched
-        account, event, options = request.account, request.event, self._settings.options
+    def flush(self) -> None:
+        """Send the responses to the requests that were answered on arrival."""
+        self._responses.flush()
+
+    def _match(self, subject: str, event: Delivery) -> ApiCall | None:
+        prefix = self._prefixes[0] if subject.startswith(self._prefixes[0]) else self._prefixes[-1]
+        account = self._accounts.get(event.account)
+        if account is None or not subject.startswith(prefix):
+            return None
+        if account.is_system and parse_requester_account(event.headers) not in ("", account.name):
+            return None  # duplicate: also delivered in the requester's account
+        matched = self._dispatcher.find(subject[len(prefix) :].split("."))
+        return None if matched is None else ApiCall(account, matched[0], matched[1], event)
+
+    def _admit(self, call: ApiCall) -> None:
+        account, endpoint, args, options = call.account, call.endpoint, call.args, self._settings.options
         limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
-        if self._router.is_step_down_of_peer(account, endpoint, args):
-            self._defer(request, transferee=self._router.transferee(account, endpoint, args))
-        elif self._queue(account, endpoint).offer(request, size_bytes=len(event.data), limit=limit):
-            self._in_flight += 1
-        elif self._router.may_respond(account, endpoint, args):
+        route = self._router.route(account, endpoint, args)
+        if route is Route.ELSEWHERE or self._router.is_step_down_of_peer(account, endpoint, args):
+            self._leave(call)
+            return
+        self._in_flight += 1
+        if self._queue(call).offer(call, size_bytes=len(call.event.data), limit=limit):
+            return
+        self._in_flight -= 1
+        if self._router.may_respond(account, endpoint, args):
             self.overload.on_rejected(account.name)
             response = self._dispatcher.reject(account, endpoint, ApiError(ErrorCode.TOO_MANY_REQUESTS))
-            if event.reply:
-                self._publisher.publish(event.account, event.reply, response.body)
+            self._responses.add(call, response, is_audited=False)
         else:
-            self._defer(request, transferee=self._router.transferee(account, endpoint, args))
+            self._leave(call)
 
-    def _queue(self, account: Account, endpoint: ApiEndpoint) -> RequestQueue[_PendingRequest]:
-        queues = self._info_queues if endpoint.is_info else self._request_queues
-        if account.number not in queues:
-            queues[account.number] = RequestQueue(self._nursery, self._spawn)
-        return queues[account.number]
+    def _queue(self, call: ApiCall) -> RequestQueue[ApiCall]:
+        queues = self._info_queues if call.endpoint.is_info else self._request_queues
+        queue = queues.get(call.account.number)
+        if queue is None:
+            queue = queues[call.account.number] = RequestQueue(self._nursery, self._start, self.flush)
+        return queue
 
-    def _spawn(self, request: _PendingRequest) -> None:
-        matched = self._dispatcher.find(request.tokens)
-        assert matched is not None, "only requests for known endpoints are queued"
-        endpoint, args = matched
+    def _start(self, call: ApiCall) -> bool:
+        """Answer a request, add it to a batch or start its task. Return whether a task was started."""
+        account, endpoint = call.account, call.endpoint
+        if call.prepared is not None:
+            self._answer(call, call.prepared)
+            return False
         if endpoint.is_mutation:
-            lock = self._locks.enqueue((request.account.number, args[0]), endpoint.lock_scope(args))
-            self._nursery.start_soon(self._handle_locked, request, lock)
-        else:
-            self._nursery.start_soon(self._handle, request)
+            lock = self._locks.enqueue((account.number, call.args[0]), endpoint.lock_scope(call.args))
+            self._nursery.start_soon(self._handle_locked, call, lock, name="api")
+            return True
+        if call.attempts or not self._needs_no_task(call):
+            self._nursery.start_soon(self._handle, call, name="api")
+            return True
+        if self._settings.standalone and not isinstance(endpoint.handler, BatchHandler):
+            self._answer(call, cast("SyncHandler", endpoint.handler))
+            return False
+        key = _BatchKey(account.number, endpoint.pattern)
+        if key not in self._batches:
+            self._nursery.start_soon(self._prepare, key, name="api batch")
+        self._batches.setdefault(key, []).append(call)
+        return False
 
-    async def _handle_locked(self, request: _PendingRequest, lock: StreamLock) -> None:
-        async with lock:
-            await self._handle(request)
+    def _needs_no_task(self, call: ApiCall) -> bool:
+        account, endpoint = call.account, call.endpoint
+        if endpoint.is_async or endpoint.is_stream_scoped or endpoint.pattern in SYSTEM_ENDPOINTS:
+            return False
+        is_enabled = account.limits is not None and not account.is_system and endpoint.handler is not None
+        return is_enabled and self._router.route(account, endpoint, call.args) is Route.META_LEADER
 
-    async def _handle(self, request: _PendingRequest) -> None:
-        event, subject = request.event, request.event.subject
-        matched = self._dispatcher.find(request.tokens)
-        assert matched is not None, "only requests for known endpoints are queued"
-        endpoint, args = matched
+    async def _prepare(self, key: _BatchKey) -> None:
+        """Confirm leadership and prepare the handler once for a batch, then return its requests to their queue."""
+        calls = self._batches.pop(key)
+        handler: SyncHandler | None = None
         try:
-            response = await self._execute(request, endpoint, args)
+            if await self._router.confirm_meta_leadership():
+                handler = await prepare_batch(calls[0].endpoint, [call.to_request(time.time_ns()) for call in calls])
         except Exception as error:
-            # A malformed request must not crash the role.
-            self._log.error(
-                f"JetStream API request failed on {subject.decode(errors='replace')}: {type(error).__name__}: {error}"
-            )
-            response = self._dispatcher.reject(
-                request.account,
-                endpoint,
-                ApiError(ErrorCode.STREAM_CREATE_FAILED, "internal error; see the server log"),
-            )
-        finally:
-            self._queue(request.account, endpoint).finish(size_bytes=len(event.data))
-            self._in_flight -= 1
-            if not self._in_flight:
-                self._idle.set()
-        if response is None:
-            return
-        if event.reply:
-            self._publisher.publish(event.account, event.reply, response.body, headers=response.headers)
-        if response.counted and not request.account.is_system:
-            advisory = audit(
-                server=self._settings.name,
-                client=parse_client(event.headers, account=request.account.name),
-                subject=subject.decode(errors="replace"),
-                request=event.payload,
-                response=response.body,
-            )
-            self._publisher.advise(event.account, advisory)
+            for call in calls:
+                self._finish(call, self._reject(call, error))
+        else:
+            for call in calls:
+                # After a leader change, each request looks for the new leader by itself.
+                call.prepared, call.attempts = handler, 1
+                self._queue(call).schedule(call)
+        self.flush()
 
-    async def _execute(self, request: _PendingRequest, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Response | None:
-        """Execute a request. Return None if this node should not respond."""
+    def _answer(self, call: ApiCall, handler: SyncHandler) -> None:
         try:
-            if not await self._router.should_handle(request.account, endpoint, args):
-                self._defer(request, transferee=self._router.transferee(request.account, endpoint, args))
-                return None
-        except ApiError as error:
-            return self._dispatcher.reject(request.account, endpoint, error)
-        headers, body = request.event.headers, request.event.payload
-        response = await self._dispatcher.dispatch(
-            request.account,
-            request.tokens,
-            headers=headers,
-            body=body,
-            now_ns=time.time_ns(),
-            reply=request.event.reply,
-        )
-        is_retryable = response is not None and response.err_code == ErrorCode.UNAVAILABLE and endpoint.is_idempotent
-        if (
-            is_retryable
-            and request.attempts < ATTEMPTS_MAX
-            and self._router.is_transferring(request.account, endpoint, args)
-        ):
-            # A leadership transfer interrupted the request.
-            return await self._execute(replace(request, attempts=request.attempts + 1), endpoint, args)
-        return response
+            response = self._dispatcher.answer(call.endpoint, call.to_request(time.time_ns()), handler)
+        except Exception as error:
+            response = self._reject(call, error)
+        self._finish(call, response)
+
+    async def _handle_locked(self, call: ApiCall, lock: StreamLock) -> None:
+        async with lock:
+            await self._handle(call)
+
+    async def _handle(self, call: ApiCall) -> None:
+        try:
+            response = await self._execute(call)
+        except Exception as error:
+            response = self._reject(call, error)
+        self._finish(call, response)
+        self.flush()
+
+    def _reject(self, call: ApiCall, error: Exception) -> Response:
+        """Build the response for any exception, because a malformed request must not crash the role."""
+        if not isinstance(error, ApiError):
+            subject = call.event.subject.decode(errors="replace")
+            self._log.error(f"JetStream API request failed on {subject}: {type(error).__name__}: {error}")
+            error = ApiError(ErrorCode.STREAM_CREATE_FAILED, "internal error; see the server log")
+        return self._dispatcher.reject(call.account, call.endpoint, error)
+
+    def _finish(self, call: ApiCall, response: Response | None) -> None:
+        self._queue(call).finish(size_bytes=len(call.event.data))
+        self._in_flight -= 1
+        if not self._in_flight:
+            self._idle.set()
+        if response is not None:
+            self._responses.add(call, response, is_audited=response.counted and not call.account.is_system)
+
+    async def _execute(self, call: ApiCall) -> Response | None:
+        """Execute a request. Return None if this node should not respond."""
+        account, endpoint, args = call.account, call.endpoint, call.args
+        while await self._router.should_handle(account, endpoint, args):
+            call.attempts += 1
+            response = await self._dispatcher.execute(endpoint, call.to_request(time.time_ns()))
+            failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
+            may_retry = failed and endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
+            # Try again only if a leadership transfer interrupted the request.
+            if not (may_retry and self._router.is_transferring(account, endpoint, args)):
+                return response
+        self._leave(call)
+        return None
 
     # Request handoff during a leadership transfer.
 
-    def _defer(self, request: _PendingRequest, *, transferee: Transferee | None) -> None:
+    def _leave(self, call: ApiCall) -> None:
+        self._defer(call, transferee=self._router.transferee(call.account, call.endpoint, call.args))
+
+    def _defer(self, call: ApiCall, *, transferee: Transferee | None) -> None:
         """Leave a request to another node. Notify `transferee`, which may not know yet that it is the leader."""
-        subject, reply, message = request.event.subject, request.event.reply, request.event.data
+        subject, reply, message = call.event.subject, call.event.reply, call.event.data
         if not reply or self._publisher.system is None:
             return
-        key = RequestKey(request.account.name, subject.decode(errors="replace"), reply.decode(errors="replace"))
+        key = RequestKey(call.account.name, subject.decode(errors="replace"), reply.decode(errors="replace"))
         if transferee is not None:
             self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
-        term = self._handoffs.defer(key, request, time.monotonic_ns(), size_bytes=len(message))
+        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=len(message))
         if term:
-            self._nursery.start_soon(self._resume, request, term)
+            self._nursery.start_soon(self._resume, call, term)
 
     def _on_handoff(self, data: bytes) -> None:
         """Handle the previous leader's notice that it deferred a request."""
@@ -230,14 +261,15 @@ class ApiServer:
         if handoff is None or handoff[0].node_id != self._router.local_id:
             return
         transferee, key = handoff
-        request = self._handoffs.on_notice(key, transferee.term, time.monotonic_ns())
-        if request is not None:
-            self._nursery.start_soon(self._resume, request, transferee.term)
+        call = self._handoffs.on_notice(key, transferee.term, time.monotonic_ns())
+        if call is not None:
+            self._nursery.start_soon(self._resume, call, transferee.term)
 
-    async def _resume(self, request: _PendingRequest, term: int) -> None:
-        matched = self._dispatcher.find(request.tokens)
-        if matched is not None and await self._router.wait_elected(request.account, *matched, term=term):
-            self._start(request)
+    async def _resume(self, call: ApiCall, term: int) -> None:
+        if await self._router.wait_elected(call.account, call.endpoint, call.args, term=term):
+            call.attempts = 0
+            self._admit(call)
+            self.flush()
         else:
             # Leadership has moved again. Keep the request in case it returns to this node.
-            self._defer(request, transferee=None)
+            self._defer(call, transferee=None)

@@ -105,6 +105,8 @@ class LeaderTracker:
         if group in self._transferring:
             await self.wait_stepped_down(group, timeout_s=TRANSFER_TIMEOUT_S)
             self._transferring.discard(group)
+        if leader := self.leader_of(group):
+            return leader
         return await self._signals.wait_for(group, lambda: self.leader_of(group), timeout_s=timeout_s)
 
     async def wait_elected(self, group: int, term: int, *, timeout_s: float) -> bool:

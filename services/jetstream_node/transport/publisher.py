@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from typing import Final
 
 from services.jetstream_node.streams.advisories import Advisory
-from services.jetstream_node.transport.requester import NUID_CHARS, generate_token
+from services.jetstream_node.transport.requester import NUID_CHARS, OutboundMessage, generate_token
 from services.shared.engine.forwarding import ForwardingEngine
 from services.shared.wire.internal_subjects import ClusterSubjects
 from services.shared.wire.times import rfc3339
@@ -26,6 +27,10 @@ class Publisher:
     ) -> None:
         """Publish a message in an account."""
         self._engine.publish([(account, subject, reply, len(headers), headers + body)])
+
+    def publish_all(self, messages: Sequence[OutboundMessage]) -> None:
+        """Publish several messages with one wake-up of the forwarding thread."""
+        self._engine.publish(messages)
 
     def broadcast(self, subject: str, body: bytes) -> None:
         """Publish in the system account. Without one there are no peers to inform."""
