@@ -143,9 +143,10 @@ class JetStreamNode:
         """Dispatch a delivery by its subscription tag."""
         self._handlers[event.tag](event)
 
-    def on_dropped_events(self, total: int) -> None:
-        """Report the messages that the engine has dropped so far because the control plane fell behind."""
-        self._api.server.overload.on_dropped(total)
+    def after_events(self, *, dropped: int) -> None:
+        """Finish a batch of engine events. The engine has `dropped` so many because the control plane fell behind."""
+        self._api.server.flush()
+        self._api.server.overload.on_dropped(dropped)
 
     def reload(self, options: JetStreamOptions) -> None:
         """Apply reloaded options, and open the streams of accounts that the reload has added."""

@@ -52,7 +52,8 @@ from services.shared.process.role_plan import Identity, RolePlan
 from services.shared.system.server_info import server_info
 from services.shared.wire.internal_subjects import META_GROUP
 
-EVENTS_MAX: Final = 512
+EVENTS_MAX: Final = 64
+"""Events per turn of the event loop. A request that takes several turns waits for this many others in each."""
 RECOVERY_TIMEOUT_S: Final = 2.0
 """Time that a clustered node waits for its streams to recover before it continues startup."""
 JOIN_TIMEOUT_S: Final = 5.0
@@ -228,7 +229,7 @@ class JetStreamService:
             while events := engine.events(at_most=EVENTS_MAX):
                 for event in events:
                     self._handle_event(event, nursery)
-                self._node.on_dropped_events(engine.dropped_events())
+                self._node.after_events(dropped=engine.dropped_events())
                 await trio.lowlevel.checkpoint()
 
     def _handle_event(self, event: Event, nursery: trio.Nursery) -> None:

@@ -239,7 +239,7 @@ def build_api(core: Core) -> Api:
         RescueHandler(store, core.nodes, advise=publisher.advise, log=log),
     )
     dispatcher = ApiDispatcher(handlers, standalone=settings.standalone)
-    router = RequestRouter(store, core.leaders, core.reconciler, core.nodes)
+    router = RequestRouter(store, core.leaders, core.reconciler, core.nodes, standalone=settings.standalone)
     server = ApiServer(dispatcher, core.registry.accounts, router, publisher, settings, log)
     return Api(server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups)
 
