@@ -7,13 +7,16 @@ use std::time::Duration;
 
 use crate::connection::{Endpoints, Target, Transport};
 use crate::failure::{Failure, Result};
-use crate::scenario::deliver::{ConsumerType, DeliverPlan};
+use crate::scenario::api::{ApiPlan, RequestTemplate};
+use crate::scenario::deliver::{ConsumerType, DeliverPlan, ReplayPlan};
+use crate::scenario::flood::FloodPlan;
 use crate::scenario::flow::FlowPlan;
 use crate::scenario::reconnect::ReconnectPlan;
 use crate::scenario::request::RequestPlan;
 use crate::scenario::store::{StopAfter, StorePlan};
 use crate::scenario::streams::StreamPlan;
 use crate::scenario::topology::Shape;
+use crate::scenario::watch::WatchPlan;
 use crate::tls;
 
 /// Printed for `--help` and after usage errors.
@@ -25,6 +28,10 @@ kinds
   request   [--connections 1] [--in-flight 1]
   store     [--in-flight 1] [--subjects 1] [--messages N] [STREAM]     JetStream publishing; --messages keeps the stream
   deliver   --way pull|push [--messages 100000] [STREAM]
+  replay    [--first 1] [--messages 100000]     pulls from the stream that `store --messages` kept
+  api       REQUEST [--expect TEXT] [--delete SUBJECT] [--in-flight 16] [--messages N] [--first 0] [--cycle N]
+  flood     REQUEST [--burst 50000]
+  watch     --bucket NAME [--keys 1000]
   idle      [--connections 5000]
   storm
   reconnect --users FILE [--at-once 5000] [--stay true]     one client per line of JWT and hexadecimal seed; needs tls
@@ -32,6 +39,7 @@ kinds
   sink      [--port 0] [--size 128] [--seconds 600]    trivial server for measuring the generator's limit
 
 STREAM: [--replicas 1] [--storage file|memory]
+REQUEST: --subject SUBJECT [--body TEXT]; {n} stands for the operation's number
 
 options (except for sink)
   --addr HOST:PORT           server IP address and port
@@ -39,7 +47,7 @@ options (except for sink)
   --server-pids PID,PID      processes whose CPU time and memory are reported
   --transport tcp|tls|ws     how to connect (default tcp); tls needs --ca FILE
   --size BYTES               payload (default 128)
-  --seconds S --warmup S     measurement and warm-up time (default 1 and 0.2)
+  --seconds S --warmup S     measurement and warm-up time (default 1 and 0.2; api has no warm-up by default)
 
 One JSON object is printed for each run. A run that loses messages prints its error in it and exits with 1.
 ";
@@ -80,6 +88,14 @@ pub enum Load {
     Store(StorePlan),
     /// Consuming from a stream.
     Deliver(DeliverPlan),
+    /// Consuming part of an existing stream.
+    Replay(ReplayPlan),
+    /// JetStream requests with a fixed number in flight.
+    Api(ApiPlan),
+    /// Bursts of requests.
+    Flood(FloodPlan),
+    /// Starting KV watches.
+    Watch(WatchPlan),
     /// Idle connections.
     Idle {
         /// Number of connections.
@@ -147,10 +163,7 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
             in_flight: options.positive("in-flight", 1)?,
             size: options.number("size", 128)?,
             subjects: options.positive("subjects", 1)?,
-            end: match options.number("messages", 0)? {
-                0 => StopAfter::Elapsed(options.seconds("seconds", 1.0)?),
-                messages => StopAfter::Messages(messages),
-            },
+            end: options.end()?,
             warmup: options.seconds("warmup", 0.2)?,
         }),
         "deliver" => Load::Deliver(DeliverPlan {
@@ -158,6 +171,32 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
             stream: options.stream()?,
             messages: options.positive("messages", 100_000)? as u64,
             size: options.number("size", 128)?,
+        }),
+        "replay" => Load::Replay(ReplayPlan {
+            first: options.positive("first", 1)? as u64,
+            messages: options.positive("messages", 100_000)? as u64,
+            size: options.number("size", 128)?,
+        }),
+        "api" => Load::Api(ApiPlan {
+            request: options.request()?,
+            expected: options.take("expect").unwrap_or_default(),
+            delete: options.take("delete").map(|subject| RequestTemplate { subject, body: String::new() }),
+            first: options.number("first", 0)?,
+            cycle: options.positive("cycle", usize::MAX)? as u64,
+            in_flight: options.positive("in-flight", 16)?,
+            end: options.end()?,
+            warmup: options.seconds("warmup", 0.0)?,
+        }),
+        "flood" => Load::Flood(FloodPlan {
+            request: options.request()?,
+            burst: options.positive("burst", 50_000)? as u64,
+            duration: options.seconds("seconds", 1.0)?,
+        }),
+        "watch" => Load::Watch(WatchPlan {
+            bucket: options.take("bucket").ok_or_else(|| usage("--bucket is missing"))?,
+            keys: options.positive("keys", 1000)? as u64,
+            duration: options.seconds("seconds", 1.0)?,
+            warmup: options.seconds("warmup", 0.2)?,
         }),
         "idle" => Load::Idle { connections: options.positive("connections", 5000)? },
         "interest" => Load::Interest { subscriptions: options.positive("subscriptions", 100_000)? },
@@ -177,6 +216,7 @@ fn parse_endpoints(options: &mut Options, load: &Load) -> Result<Endpoints> {
     let far = match load {
         Load::Flow(_) | Load::Request(_) | Load::Deliver(_) => options.address("far-addr")?.unwrap_or(address),
         Load::Interest { .. } => options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?,
+        Load::Replay(_) | Load::Api(_) | Load::Flood(_) | Load::Watch(_) => address,
         Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } | Load::Reconnect(_) => address,
     };
     let transport = parse_transport(options)?;
@@ -249,6 +289,18 @@ impl Options {
     fn seconds(&mut self, name: &str, default: f64) -> Result<Duration> {
         let seconds = self.number(name, default)?;
         Duration::try_from_secs_f64(seconds).map_err(|_| usage(&format!("--{name} {seconds}: expected seconds")))
+    }
+
+    fn end(&mut self) -> Result<StopAfter> {
+        Ok(match self.number("messages", 0)? {
+            0 => StopAfter::Elapsed(self.seconds("seconds", 1.0)?),
+            messages => StopAfter::Messages(messages),
+        })
+    }
+
+    fn request(&mut self) -> Result<RequestTemplate> {
+        let subject = self.take("subject").ok_or_else(|| usage("--subject is missing"))?;
+        Ok(RequestTemplate { subject, body: self.take("body").unwrap_or_default() })
     }
 
     fn shape(&mut self) -> Result<Shape> {
@@ -351,6 +403,8 @@ mod tests {
             ("storm --addr 127.0.0.1:1 --addr 127.0.0.1:2", "twice"),
             ("storm --addr 127.0.0.1:1 --transport tls", "--ca"),
             ("storm --addr localhost:1", "IP address"),
+            ("api --addr 127.0.0.1:1", "--subject is missing"),
+            ("watch --addr 127.0.0.1:1", "--bucket is missing"),
             ("storm --addr", "needs a value"),
         ] {
             let Err(failure) = parse_line(line) else { panic!("{line:?} was accepted") };

@@ -187,18 +187,26 @@ impl Connection {
         self.wait_for(libc::POLLIN, "receive")
     }
 
+    /// Waits until there is something to read. Returns false after `timeout`.
+    pub fn readable_within(&self, timeout: Duration) -> bool {
+        self.ready_within(libc::POLLIN, timeout)
+    }
+
     fn wait_writable(&self) -> Result<()> {
         self.wait_for(libc::POLLOUT, "send")
     }
 
     fn wait_for(&self, events: libc::c_short, operation: &'static str) -> Result<()> {
-        let mut poll = libc::pollfd { fd: self.stream.as_raw_fd(), events, revents: 0 };
-        // SAFETY: one pollfd on this stack, and the descriptor is open.
-        let ready = unsafe { libc::poll(&mut poll, 1, HANDSHAKE_TIMEOUT.as_millis() as i32) };
-        if ready == 0 {
+        if !self.ready_within(events, HANDSHAKE_TIMEOUT) {
             return Err(Failure::io(operation)(io::ErrorKind::TimedOut.into()));
         }
         Ok(())
+    }
+
+    fn ready_within(&self, events: libc::c_short, timeout: Duration) -> bool {
+        let mut poll = libc::pollfd { fd: self.stream.as_raw_fd(), events, revents: 0 };
+        // SAFETY: one pollfd on this stack, and the descriptor is open.
+        unsafe { libc::poll(&mut poll, 1, timeout.as_millis() as i32) != 0 }
     }
 
     /// Reads handshake input into `seen` until it contains `delimiter`.

@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use args::{Command, Load};
 use failure::{Failure, Result};
 use report::Report;
-use scenario::{connections, deliver, flow, interest, reconnect, request, sink, store};
+use scenario::{api, connections, deliver, flood, flow, interest, reconnect, request, sink, store, watch};
 
 fn main() -> ExitCode {
     match args::parse(std::env::args().skip(1)).and_then(execute) {
@@ -59,6 +59,10 @@ fn execute(command: Command) -> Result<String> {
         Load::Request(plan) => request::run(&endpoints, &plan, &pids)?,
         Load::Store(plan) => store::run(&endpoints.near, &plan, &pids)?,
         Load::Deliver(plan) => deliver::run(&endpoints, &plan, &pids)?,
+        Load::Replay(plan) => deliver::replay(&endpoints.near, &plan, &pids)?,
+        Load::Api(plan) => api::run(&endpoints.near, &plan, &pids)?,
+        Load::Flood(plan) => flood::run(&endpoints.near, &plan, &pids)?,
+        Load::Watch(plan) => watch::run(&endpoints.near, &plan, &pids)?,
         Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
         Load::Storm { duration } => connections::storm(&endpoints.near, duration, &pids)?,
         Load::Reconnect(plan) => reconnect::run(&endpoints.near, &plan, &pids)?,

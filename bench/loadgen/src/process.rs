@@ -1,20 +1,29 @@
 //! CPU time and memory of the measured server and of the generator itself.
 
-use std::fs;
+use std::{fs, io};
 
 use crate::failure::{Failure, Result};
 
 /// Returns the total user and system CPU seconds of the processes. Fails if one has exited, because a restart under
 /// load invalidates the measurement.
 pub fn cpu_seconds(pids: &[u32]) -> Result<f64> {
-    let mut ticks = 0;
-    for pid in pids {
-        let text =
-            fs::read_to_string(format!("/proc/{pid}/stat")).map_err(Failure::io("reading CPU time of the server"))?;
-        ticks +=
-            parse_cpu_ticks(&text).ok_or_else(|| Failure::Protocol(format!("/proc/{pid}/stat holds no CPU times")))?;
+    pids.iter().map(|pid| process_cpu_seconds(*pid).map_err(Failure::io("reading CPU time of the server"))).sum()
+}
+
+/// Reads a process's CPU clock. The 10 ms ticks in `/proc` are too coarse for a short run.
+fn process_cpu_seconds(pid: u32) -> io::Result<f64> {
+    let pid = libc::pid_t::try_from(pid).map_err(|_| io::Error::from_raw_os_error(libc::ESRCH))?;
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: the call only fills an integer on this stack.
+    let error = unsafe { libc::clock_getcpuclockid(pid, &mut clock) };
+    if error != 0 {
+        return Err(io::Error::from_raw_os_error(error));
     }
-    Ok(ticks as f64 / ticks_per_second())
+    // SAFETY: the call only fills a plain C structure on this stack.
+    if unsafe { libc::clock_gettime(clock, &mut time) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }
 
 /// Returns the machine's busy CPU seconds, including kernel and steal time.
@@ -80,15 +89,6 @@ fn ticks_per_second() -> f64 {
     unsafe { libc::sysconf(libc::_SC_CLK_TCK) as f64 }
 }
 
-/// Sums utime and stime (fields 14 and 15). The name in field 2 may contain spaces and parentheses.
-fn parse_cpu_ticks(text: &str) -> Option<u64> {
-    let (_, after_name) = text.rsplit_once(')')?;
-    let mut fields = after_name.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(user + system)
-}
-
 /// Sums the non-idle fields in the first line of `/proc/stat`. Guest time is already included in user and nice.
 fn parse_busy_ticks(text: &str) -> Option<u64> {
     let line = text.lines().next()?.strip_prefix("cpu ")?;
@@ -109,14 +109,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_ticks_after_name_with_parentheses() {
-        let text = "77 (we) ird (x) S 1 77 77 0 -1 4194560 100 0 0 0 21 34 0 0 20 0 1 0 100 1 2 3";
-        assert_eq!(parse_cpu_ticks(text), Some(55));
-        assert_eq!(parse_cpu_ticks("77 (short) S 1"), None);
-        assert_eq!(parse_cpu_ticks(""), None);
-    }
-
-    #[test]
     fn busy_ticks_exclude_idle() {
         let text = "cpu  1 2 4 1000 2000 8 16 32 64 128\ncpu0 9 9 9 9 9 9 9 9 9 9\n";
         assert_eq!(parse_busy_ticks(text), Some(63));
@@ -134,6 +126,7 @@ mod tests {
     #[test]
     fn missing_process_is_an_error() {
         assert!(cpu_seconds(&[u32::MAX]).is_err());
+        assert!(cpu_seconds(&[std::process::id()]).unwrap() > 0.0);
         assert!(resident_bytes(&[std::process::id()]).unwrap() > 0);
     }
 }

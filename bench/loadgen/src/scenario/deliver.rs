@@ -1,14 +1,14 @@
-//! Consumer throughput: fills a stream, then delivers all of it to one client.
+//! Consumer throughput: fills a stream and delivers all of it to one client, or replays part of an existing one.
 //!
 //! `pull` pipelines batch requests and acks every message. `push` uses flow control and no acks. Sequences must be
-//! consecutive from 1.
+//! consecutive.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::store::{AckedPublisher, StopAfter};
 use super::streams::{StreamApi, StreamPlan, STREAM};
 use super::CpuMeter;
-use crate::connection::{Connection, Endpoints, READ_BYTES};
+use crate::connection::{Connection, Endpoints, Target, READ_BYTES};
 use crate::failure::{Failure, Result};
 use crate::messages::{Message, MessageReader};
 use crate::report::Report;
@@ -44,6 +44,16 @@ pub struct DeliverPlan {
     pub size: usize,
 }
 
+/// Parameters of a replay with a pull consumer.
+pub struct ReplayPlan {
+    /// The first sequence to read.
+    pub first: u64,
+    /// Number of messages to read.
+    pub messages: u64,
+    /// Payload bytes.
+    pub size: usize,
+}
+
 /// Runs the plan against a server.
 pub fn run(endpoints: &Endpoints, plan: &DeliverPlan, pids: &[u32]) -> Result<Report> {
     let mut api = StreamApi::open(&endpoints.near)?;
@@ -53,29 +63,52 @@ pub fn run(endpoints: &Endpoints, plan: &DeliverPlan, pids: &[u32]) -> Result<Re
     conn.send_all(wire::subscribe(INBOX, None, 1).as_bytes())?;
     let meter = CpuMeter::start(pids)?;
     let begin = Instant::now();
-    api.create_consumer(CONSUMER, &config(plan.consumer_type))?;
-    let mut reader =
-        Reader { consumer_type: plan.consumer_type, size: plan.size, received: 0, requested: 0, pending: Vec::new() };
-    reader.receive_all(&mut conn, plan.messages)?;
+    api.create_consumer(CONSUMER, &config(plan.consumer_type, 1))?;
+    Reader::new(plan.consumer_type, plan.size, 1).receive_all(&mut conn, plan.messages)?;
     let elapsed = begin.elapsed();
     let mut report = Report::new();
     meter.finish(&mut report)?;
     api.remove_stream()?;
-    report
-        .number("seconds", elapsed.as_secs_f64())
-        .count("messages", plan.messages)
-        .number("per_second", plan.messages as f64 / elapsed.as_secs_f64())
-        .count("lost", 0);
+    add_rate(&mut report, elapsed, plan.messages);
     Ok(report)
 }
 
-fn config(consumer_type: ConsumerType) -> String {
+/// Reads a range of the stream that an earlier `store --messages` run left behind.
+pub fn replay(target: &Target, plan: &ReplayPlan, pids: &[u32]) -> Result<Report> {
+    let mut api = StreamApi::open(target)?;
+    let mut conn = Connection::connect(target, "subscriber")?;
+    conn.send_all(wire::subscribe(INBOX, None, 1).as_bytes())?;
+    let meter = CpuMeter::start(pids)?;
+    let begin = Instant::now();
+    api.create_consumer(CONSUMER, &config(ConsumerType::Pull, plan.first))?;
+    Reader::new(ConsumerType::Pull, plan.size, plan.first).receive_all(&mut conn, plan.messages)?;
+    let elapsed = begin.elapsed();
+    let mut report = Report::new();
+    meter.finish(&mut report)?;
+    api.remove_consumer(CONSUMER)?;
+    add_rate(&mut report, elapsed, plan.messages);
+    Ok(report)
+}
+
+fn add_rate(report: &mut Report, elapsed: Duration, messages: u64) {
+    report
+        .number("seconds", elapsed.as_secs_f64())
+        .count("messages", messages)
+        .number("per_second", messages as f64 / elapsed.as_secs_f64())
+        .count("lost", 0);
+}
+
+fn config(consumer_type: ConsumerType, first: u64) -> String {
+    let start = match first {
+        1 => r#""deliver_policy":"all""#.to_string(),
+        _ => format!(r#""deliver_policy":"by_start_sequence","opt_start_seq":{first}"#),
+    };
     match consumer_type {
         ConsumerType::Pull => format!(
-            r#"{{"name":"{CONSUMER}","durable_name":"{CONSUMER}","deliver_policy":"all","replay_policy":"instant","ack_policy":"explicit","max_ack_pending":10000}}"#
+            r#"{{"name":"{CONSUMER}","durable_name":"{CONSUMER}",{start},"replay_policy":"instant","ack_policy":"explicit","max_ack_pending":10000}}"#
         ),
         ConsumerType::Push => format!(
-            r#"{{"name":"{CONSUMER}","deliver_subject":"{INBOX}","deliver_policy":"all","replay_policy":"instant","ack_policy":"none","flow_control":true,"idle_heartbeat":5000000000}}"#
+            r#"{{"name":"{CONSUMER}","deliver_subject":"{INBOX}",{start},"replay_policy":"instant","ack_policy":"none","flow_control":true,"idle_heartbeat":5000000000}}"#
         ),
     }
 }
@@ -83,12 +116,17 @@ fn config(consumer_type: ConsumerType) -> String {
 struct Reader {
     consumer_type: ConsumerType,
     size: usize,
+    first: u64,
     received: u64,
     requested: u64,
     pending: Vec<u8>,
 }
 
 impl Reader {
+    fn new(consumer_type: ConsumerType, size: usize, first: u64) -> Reader {
+        Reader { consumer_type, size, first, received: 0, requested: 0, pending: Vec::new() }
+    }
+
     fn receive_all(&mut self, conn: &mut Connection, messages: u64) -> Result<()> {
         let (mut scratch, mut reader) = (vec![0; READ_BYTES], MessageReader::default());
         loop {
@@ -131,8 +169,8 @@ impl Reader {
         let reply = message.reply.unwrap_or_default();
         // The reply subject ends with stream sequence, consumer sequence, timestamp and pending count.
         let seq = reply.rsplit('.').nth(3).and_then(|seq| seq.parse().ok());
-        if seq != Some(self.received + 1) || message.payload.len() != self.size {
-            return Err(Failure::Protocol(format!("got {reply}, expected sequence {}", self.received + 1)));
+        if seq != Some(self.first + self.received) || message.payload.len() != self.size {
+            return Err(Failure::Protocol(format!("got {reply}, expected sequence {}", self.first + self.received)));
         }
         self.received += 1;
         if self.consumer_type == ConsumerType::Pull {

@@ -1,7 +1,9 @@
 //! Load scenarios. Each returns the report to print.
 
+pub mod api;
 pub mod connections;
 pub mod deliver;
+pub mod flood;
 pub mod flow;
 pub mod interest;
 pub mod probe;
@@ -13,15 +15,29 @@ pub mod store;
 pub mod streams;
 pub mod subscriber;
 pub mod topology;
+pub mod watch;
 
 use std::time::Duration;
 
 use crate::failure::Result;
+use crate::histogram::Histogram;
 use crate::process;
 use crate::report::Report;
 
 /// A run fails if it makes no progress for this long.
 pub const STALL_LIMIT: Duration = Duration::from_secs(10);
+
+/// Reports the count, rate and latency of the operations that completed in `elapsed`.
+pub fn add_latencies(report: &mut Report, elapsed: Duration, latencies: &Histogram) {
+    let microseconds = |fraction| latencies.quantile(fraction) as f64 / 1e3;
+    report
+        .number("seconds", elapsed.as_secs_f64())
+        .count("messages", latencies.len())
+        .number("per_second", latencies.len() as f64 / elapsed.as_secs_f64())
+        .number("p50_us", microseconds(0.5))
+        .number("p99_us", microseconds(0.99))
+        .count("lost", 0);
+}
 
 /// Measures the CPU time of the server, the generator and all other processes.
 pub struct CpuMeter<'a> {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::streams::{StreamApi, StreamPlan, SUBJECT_PREFIX};
-use super::CpuMeter;
+use super::{add_latencies, CpuMeter};
 use crate::burst::{number_width, numbered};
 use crate::connection::{Connection, Target, READ_BYTES};
 use crate::failure::{Failure, Result};
@@ -43,6 +43,16 @@ pub enum StopAfter {
     Messages(u64),
 }
 
+impl StopAfter {
+    /// Whether a load that has run for `elapsed` and sent `messages` is over.
+    pub fn reached(self, elapsed: Duration, messages: u64) -> bool {
+        match self {
+            StopAfter::Elapsed(duration) => elapsed >= duration,
+            StopAfter::Messages(count) => messages >= count,
+        }
+    }
+}
+
 /// Runs the plan against a server.
 pub fn run(target: &Target, plan: &StorePlan, pids: &[u32]) -> Result<Report> {
     let mut api = StreamApi::open(target)?;
@@ -58,14 +68,7 @@ pub fn run(target: &Target, plan: &StorePlan, pids: &[u32]) -> Result<Report> {
     if let StopAfter::Elapsed(_) = plan.end {
         api.remove_stream()?;
     }
-    let microseconds = |fraction| latencies.quantile(fraction) as f64 / 1e3;
-    report
-        .number("seconds", elapsed.as_secs_f64())
-        .count("messages", latencies.len())
-        .number("per_second", latencies.len() as f64 / elapsed.as_secs_f64())
-        .number("p50_us", microseconds(0.5))
-        .number("p99_us", microseconds(0.99))
-        .count("lost", 0);
+    add_latencies(&mut report, elapsed, &latencies);
     Ok(report)
 }
 

@@ -16,7 +16,12 @@ const INBOX: &str = "_INBOX.loadgen.api";
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Deleting a large stream can be slow.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// nats-server drops API requests while it has no meta leader, so readiness is polled with a short timeout.
+const POLL_TIMEOUT: Duration = Duration::from_millis(250);
 const PAUSE: Duration = Duration::from_millis(50);
+
+/// A successful API response, or the text of the error.
+type Response = std::result::Result<String, String>;
 
 /// Stream settings.
 pub struct StreamPlan {
@@ -49,6 +54,12 @@ impl StreamApi {
             r#"{{"name":"{STREAM}","subjects":["{SUBJECT_PREFIX}>"],"retention":"limits","storage":"{storage}","num_replicas":{replicas},"max_consumers":-1,"max_msgs":-1,"max_bytes":-1,"max_age":0,"discard":"old"}}"#
         );
         let begin = Instant::now();
+        while let Err(error) = self.call_within("INFO", "", POLL_TIMEOUT)? {
+            if begin.elapsed() > READY_TIMEOUT {
+                return Err(Failure::Api(error));
+            }
+            thread::sleep(PAUSE);
+        }
         loop {
             // Remove any stream left by an interrupted run.
             let _deleted = self.call(&format!("STREAM.DELETE.{STREAM}"), "")?;
@@ -71,19 +82,24 @@ impl StreamApi {
         self.call(&format!("CONSUMER.CREATE.{STREAM}.{name}"), &body)?.map_err(Failure::Api).map(drop)
     }
 
-    /// Sends an API request. The inner result is the response or the API error.
-    fn call(&mut self, name: &str, body: &str) -> Result<std::result::Result<String, String>> {
+    /// Deletes a consumer of the stream.
+    pub fn remove_consumer(&mut self, name: &str) -> Result<()> {
+        self.call(&format!("CONSUMER.DELETE.{STREAM}.{name}"), "")?.map_err(Failure::Api).map(drop)
+    }
+
+    fn call(&mut self, name: &str, body: &str) -> Result<Response> {
+        self.call_within(name, body, RESPONSE_TIMEOUT)
+    }
+
+    /// Sends an API request. A timeout counts as an API error.
+    fn call_within(&mut self, name: &str, body: &str, timeout: Duration) -> Result<Response> {
         self.request_count += 1;
         let inbox = format!("{INBOX}.{}", self.request_count);
         let request = format!("PUB $JS.API.{name} {inbox} {}\r\n{body}\r\n", body.len());
         self.conn.send_all(request.as_bytes())?;
         let begin = Instant::now();
         let mut response = None;
-        while response.is_none() {
-            if begin.elapsed() > RESPONSE_TIMEOUT {
-                return Ok(Err(format!("{name} timed out")));
-            }
-            self.conn.wait_readable()?;
+        while response.is_none() && self.conn.readable_within(timeout.saturating_sub(begin.elapsed())) {
             let reader = &mut self.reader;
             self.conn.read(&mut self.scratch, |bytes| {
                 reader.feed(bytes, |message| {
