@@ -1,57 +1,115 @@
-"""A minimal JetStream API client on a plain socket."""
+"""A minimal JetStream client on a plain socket."""
 
 from __future__ import annotations
 
+import contextlib
 import json
+import select
 import socket
-from collections.abc import Iterable, Iterator
+import time
+from dataclasses import dataclass
 from typing import Any
 
 from bench.topologies import HOST
 
 TIMEOUT_S = 60.0
+API_PREFIX = "$JS.API."
 _INBOX = "_INBOX.requests"
-_OPTIONS = b'{"verbose":false,"headers":true,"no_responders":true}'
+_READ_BYTES = 256 * 1024
+_RETRY_PAUSE_S = 0.05
+
+
+class ApiError(Exception):
+    """A request did not succeed in time. The message has the last response."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Response:
+    """The response to request number `token`. The payload is empty for a status such as "no responders"."""
+
+    token: int
+    payload: bytes
+
+    @property
+    def succeeded(self) -> bool:
+        """Whether this is neither a status nor an error."""
+        return bool(self.payload) and b'"error":' not in self.payload
 
 
 class ApiClient:
-    """A client of the server on `port`. Requests raise TimeoutError after `timeout_s` without data."""
+    """A client of the server on `port`. A `user` logs in with its name as the password."""
 
-    def __init__(self, port: int, *, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(self, port: int, *, timeout_s: float = TIMEOUT_S, user: str = "") -> None:
         self._connection = socket.create_connection((HOST, port), timeout=timeout_s)
-        self._connection.sendall(b"CONNECT " + _OPTIONS + f"\r\nSUB {_INBOX}.* 1\r\n".encode())
-        self._lines = self._connection.makefile("rb")
+        self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._timeout_s = timeout_s
+        # Unique among the clients of a cluster, so that no client sees another's late responses.
+        self._inbox = f"{_INBOX}.{time.monotonic_ns()}"
+        self._received = bytearray()
+        self._last_token = 0
+        login = {"user": user, "pass": user} if user else {}
+        options = json.dumps({"verbose": False, "headers": True, "no_responders": True, **login})
+        self._connection.sendall(f"CONNECT {options}\r\nSUB {self._inbox}.* 1\r\n".encode())
 
     def __enter__(self) -> ApiClient:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._lines.close()
         self._connection.close()
 
-    def request(self, call: str, body: str = "") -> dict[str, Any]:
-        """Send a request such as `STREAM.INFO.S` and return the response, which is empty if there are no responders."""
-        return next(self.request_all([(call, body)], concurrency=1))
+    def fileno(self) -> int:
+        """Return the socket's descriptor, for `select`."""
+        return self._connection.fileno()
 
-    def request_all(self, requests: Iterable[tuple[str, str]], *, concurrency: int) -> Iterator[dict[str, Any]]:
-        """Yield responses as they arrive, keeping up to `concurrency` requests in flight."""
-        in_flight, rest = 0, iter(requests)
-        while True:
-            while in_flight < concurrency and (request := next(rest, None)) is not None:
-                call, body = request
-                line = f"PUB $JS.API.{call} {_INBOX}.1 {len(body.encode())}\r\n{body}\r\n"
-                self._connection.sendall(line.encode())
-                in_flight += 1
-            if not in_flight:
-                return
-            yield self._read_response()
-            in_flight -= 1
+    def send(self, subject: str, body: str = "") -> int:
+        """Send a request to any subject and return the token that its response will have."""
+        self._last_token += 1
+        line = f"PUB {subject} {self._inbox}.{self._last_token} {len(body.encode())}\r\n{body}\r\n"
+        self._connection.sendall(line.encode())
+        return self._last_token
 
-    def _read_response(self) -> dict[str, Any]:
-        while line := self._lines.readline():
-            if line.startswith((b"MSG ", b"HMSG ")):
-                payload = self._lines.read(int(line.split()[-1]) + 2)
-                return dict(json.loads(payload)) if line.startswith(b"MSG ") else {}
-            if line == b"PING\r\n":
+    def receive(self, timeout_s: float) -> list[Response]:
+        """Wait up to `timeout_s` for data, read once, and return the responses that are now complete."""
+        if not select.select([self], [], [], max(timeout_s, 0.0))[0]:
+            return []
+        if not (data := self._connection.recv(_READ_BYTES)):
+            raise ConnectionError("the server closed the connection")
+        self._received += data
+        responses = []
+        while (line_end := self._received.find(b"\r\n")) >= 0:
+            fields, end = bytes(self._received[:line_end]).split(), line_end + 2
+            if fields[0] in (b"MSG", b"HMSG"):
+                end += int(fields[-1]) + 2
+                if end > len(self._received):
+                    break
+                payload = bytes(self._received[line_end + 2 : end - 2]) if fields[0] == b"MSG" else b""
+                responses.append(Response(token=int(fields[1].rpartition(b".")[2]), payload=payload))
+            elif fields[0] == b"PING":
                 self._connection.sendall(b"PONG\r\n")
-        raise ConnectionError("the server closed the connection")
+            elif fields[0] == b"-ERR":
+                raise ConnectionError(f"the server sent {self._received[:line_end].decode()}")
+            del self._received[:end]
+        return responses
+
+    def request(self, call: str, body: str = "", *, timeout_s: float | None = None) -> dict[str, Any]:
+        """Send an API request such as `STREAM.INFO.S` and return the response, which is empty without responders.
+
+        Raise TimeoutError if there is none.
+        """
+        token, end = self.send(API_PREFIX + call, body), time.monotonic() + (timeout_s or self._timeout_s)
+        while (left_s := end - time.monotonic()) > 0:
+            for response in self.receive(left_s):
+                if response.token == token:
+                    return dict(json.loads(response.payload or b"{}"))
+        raise TimeoutError(f"no response to {call}")
+
+    def request_until_accepted(self, call: str, body: str = "", *, attempt_s: float = 5.0) -> dict[str, Any]:
+        """Repeat an idempotent API request until it succeeds. Raise ApiError after the client's timeout."""
+        end, response = time.monotonic() + self._timeout_s, {}
+        while time.monotonic() < end:
+            with contextlib.suppress(TimeoutError):
+                response = self.request(call, body, timeout_s=attempt_s)
+                if response and "error" not in response:
+                    return response
+            time.sleep(_RETRY_PAUSE_S)
+        raise ApiError(f"{call} did not succeed within {self._timeout_s:.0f} s: {response or 'no response'}")

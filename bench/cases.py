@@ -1,6 +1,6 @@
 """Benchmark cases: names and load generator arguments.
 
-Names have the form KIND-SHAPE-SIZE. This module does no I/O.
+Names have the form KIND-SHAPE-SIZE or FAMILY-REPLICAS-WORKLOAD. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -12,7 +12,12 @@ from typing import Literal
 
 from bench.topologies import Topology
 
-Kind = Literal["flow", "request", "store", "deliver", "idle", "storm", "interest", "startup"]
+# The load generator's loads, `startup`, and the kinds of workload in `bench.jetstream`.
+Kind = Literal[
+    "flow", "request", "store", "deliver", "idle", "storm", "interest", "startup", "api", "cli", "backlog", "memory"
+]
+# The limit of the disk that bounds a case: the latency of one fdatasync, or the synced write rate.
+DiskLimit = Literal["latency", "rate"]
 Transport = Literal["tcp", "tls", "ws"]
 # Fsync before every ack, or use the server's default. The two are the same in natsfleet.
 Sync = Literal["always", "default"]
@@ -57,6 +62,28 @@ _REPLICAS: tuple[tuple[str, Topology | None, tuple[str, ...]], ...] = (
 # Publishers wait for acknowledgements: one message in flight, or a thousand.
 _STORE_FLOWS: tuple[tuple[str, str], ...] = (("sync", "--in-flight 1"), ("async", "--in-flight 1000"))
 
+# family, workload, kind, disk limit. Within a family, the workloads that leave most behind come last.
+_WORKLOADS: tuple[tuple[str, str, Kind, DiskLimit | None], ...] = (
+    ("api", "account-info", "api", None),
+    ("api", "stream-info", "api", None),
+    ("api", "consumer-info", "api", None),
+    ("api", "message-get", "api", None),
+    ("api", "stream-by-subject", "api", None),
+    ("api", "list-streams", "api", None),
+    ("api", "create-delete-consumer", "api", "latency"),
+    ("api", "create-stream", "api", "latency"),
+    ("cli", "pub-sync-128", "cli", "latency"),
+    ("cli", "kv-put", "cli", "latency"),
+    ("cli", "kv-get", "cli", None),
+    ("cli", "pub-async-1024", "cli", "rate"),
+    ("cli", "pub-async-65536", "cli", "rate"),
+    ("cli", "object-put", "cli", "rate"),
+    ("cli", "object-get", "cli", None),
+    ("read", "kv-watch", "api", None),
+    ("read", "cold-backlog", "backlog", None),
+    ("memory", "node", "memory", None),
+)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
@@ -72,6 +99,19 @@ class Case:
     sync: Sync | None = None
     # The cipher for encryption at rest, or empty for none.
     cipher: str = ""
+    # The name of a workload in `bench.jetstream`, or empty if `load` describes the case.
+    workload: str = ""
+    disk_limit: DiskLimit | None = None
+
+    @property
+    def replicas(self) -> int:
+        """The number of replicas of a JetStream case."""
+        return 3 if self.topology == "three" else 1
+
+    @property
+    def server_group(self) -> str:
+        """The name without the workload. Consecutive cases of a group share their servers."""
+        return self.name.removesuffix(self.workload)
 
     @property
     def timed(self) -> bool:
@@ -91,7 +131,7 @@ class Case:
     @property
     def fresh_servers(self) -> bool:
         """Whether each round needs new servers, because a process retains memory once used."""
-        return self.kind == "idle"
+        return self.kind in ("idle", "memory")
 
 
 def all_cases() -> tuple[Case, ...]:
@@ -103,7 +143,7 @@ def all_cases() -> tuple[Case, ...]:
     ]
     idle = Case(name=f"idle-{IDLE_CONNECTIONS}", kind="idle", load=("--connections", str(IDLE_CONNECTIONS)))
     storm, startup = Case(name="storm", kind="storm"), Case(name="startup", kind="startup")
-    return (*flows, *requests, idle, storm, startup, *_topology_cases(), *_stream_cases())
+    return (*flows, *requests, idle, storm, startup, *_topology_cases(), *_stream_cases(), *_workload_cases())
 
 
 def select(patterns: Sequence[str], cases: Iterable[Case]) -> tuple[Case, ...]:
@@ -152,6 +192,7 @@ def _stream_cases() -> tuple[Case, ...]:
             load=(*load.split(), *extra_flags, "--size", str(size)),
             topology=topology,
             sync=sync,
+            disk_limit="latency" if mode == "sync" else None,
         )
         for replication, topology, extra_flags in _REPLICAS
         for mode, load in _STORE_FLOWS
@@ -189,6 +230,21 @@ def _stream_cases() -> tuple[Case, ...]:
         for size in STREAM_SIZES
     ]
     return (*stored, *in_memory, *encrypted, *delivered)
+
+
+def _workload_cases() -> tuple[Case, ...]:
+    return tuple(
+        Case(
+            name=f"{family}-{replication}-{workload}",
+            kind=kind,
+            topology=topology,
+            sync="default",
+            workload=workload,
+            disk_limit=disk_limit,
+        )
+        for replication, topology, _ in _REPLICAS
+        for family, workload, kind, disk_limit in _WORKLOADS
+    )
 
 
 def _flow(name: str, transport: Transport, load: str, size: int) -> Case:

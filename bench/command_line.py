@@ -15,7 +15,10 @@ from typing import Any
 from bench import ceiling, history, prerequisites, table
 from bench.cases import Case, all_cases, select
 from bench.certificate import CertificateFiles, write_certificate
-from bench.results import failed
+from bench.jetstream import disk
+from bench.jetstream.comparison import WorkloadComparison
+from bench.jetstream.entry_point import positive
+from bench.results import failed, relate_to_fdatasync, relate_to_write_rate
 from bench.rounds import FULL, QUICK, Comparison, RoundFailedError, Schedule
 from bench.servers import LaunchSpec
 
@@ -53,7 +56,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--list", action="store_true", help="list the case names and exit")
     parser.add_argument("--quick", action="store_true", help=f"{QUICK.rounds} short rounds instead of {FULL.rounds}")
-    parser.add_argument("--rounds", type=_positive, metavar="N", help="rounds per server")
+    parser.add_argument("--rounds", type=positive, metavar="N", help="rounds per server")
     parser.add_argument("--seconds", type=float, metavar="S", help="measured time of one round")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results to FILE")
     parser.add_argument("--record", action="store_true", help="append the run to bench/history.ndjson")
@@ -63,13 +66,6 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--ceiling", action="store_true", help="measure the generator against its own sink instead")
     return parser
-
-
-def _positive(text: str) -> int:
-    number = int(text)
-    if number < 1:
-        raise argparse.ArgumentTypeError(f"{number}: must be at least 1")
-    return number
 
 
 def _build_schedule(options: argparse.Namespace) -> Schedule:
@@ -89,6 +85,8 @@ def _prepare(options: argparse.Namespace, cases: Sequence[Case], directory: Path
         binary = prerequisites.find_nats_server()
         theirs, version = (str(binary),), prerequisites.nats_server_version(binary)
     ours = tuple(shlex.split(options.ours)) if options.ours else prerequisites.our_command()
+    if any(case.kind == "cli" for case in cases):
+        prerequisites.find_nats_cli()
     certificate = _certificate(directory) if any(case.transport == "tls" for case in cases) else None
     comparison = Comparison(
         generator=prerequisites.load_generator(),
@@ -116,13 +114,18 @@ def _compare(options: argparse.Namespace, cases: Sequence[Case], directory: Path
     print(f"theirs: nats-server {version}; {machine['cpu']}, {machine['cores']} cores")
     print(f"{schedule.rounds} rounds of {schedule.seconds} s each, medians; ratios are ours / theirs\n\n{table.HEADER}")
     rows: list[dict[str, Any]] = []
-    for case in cases:
-        row = comparison.run(case)
-        rows.append(row)
-        print("\n".join([table.format_row(row), *table.format_errors(row)]), flush=True)
-        if options.json:
-            # Write after every case, so that an interrupted run leaves partial results.
-            options.json.write_text(json.dumps(rows, indent=1) + "\n")
+    with WorkloadComparison(comparison) as workloads:
+        for case in cases:
+            row = workloads.run(case) if case.workload else comparison.run(case)
+            if case.disk_limit == "latency":
+                row["disk"] = relate_to_fdatasync(case, row, disk.fdatasync_seconds(directory) * 1e6)
+            elif case.disk_limit == "rate":
+                row["disk"] = relate_to_write_rate(row, disk.synced_bytes_per_second(directory))
+            rows.append(row)
+            print("\n".join([table.format_row(row), *table.format_errors(row)]), flush=True)
+            if options.json:
+                # Write after every case, so that an interrupted run leaves partial results.
+                options.json.write_text(json.dumps(rows, indent=1) + "\n")
     if options.record:
         line = history.build_entry(
             rows,

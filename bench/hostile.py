@@ -19,6 +19,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from bench import process_table
 from bench.attacks import ATTACKS
 from bench.paused_thread import paused_thread
 from bench.prerequisites import REPOSITORY, find_nats_server, load_generator, our_command
@@ -46,8 +47,7 @@ def measure(generator: Path, server: Server, seconds: float) -> dict[str, Any]:
 
 def resident_bytes(server: Server | ServerGroup) -> int:
     """Return the total RSS of all server processes."""
-    pages = (int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in server.processes())
-    return sum(pages) * resource.getpagesize()
+    return process_table.resident_bytes(server.processes())
 
 
 def control_plane_thread(server: Server) -> int:

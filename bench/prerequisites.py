@@ -32,6 +32,14 @@ def find_nats_server() -> Path:
     return Path(found)
 
 
+def find_nats_cli() -> Path:
+    """Find the `nats` tool among the project's pinned tools or on PATH."""
+    found = shutil.which("nats", path=os.pathsep.join([str(REPOSITORY / ".tools" / "bin"), os.environ.get("PATH", "")]))
+    if found is None:
+        raise MissingPrerequisiteError("the cli-* cases need the `nats` tool; `make tools` installs it")
+    return Path(found)
+
+
 def nats_server_version(binary: Path) -> str:
     """Return the version, such as 2.15.1. Raise MissingPrerequisiteError if it is not the baseline release."""
     text = subprocess.run([binary, "--version"], capture_output=True, text=True, check=False, timeout=20).stdout

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -73,9 +75,36 @@ def process_tree(root: int) -> tuple[int, ...]:
 
 def cpu_seconds(pids: Iterable[int]) -> float:
     """Return the total CPU time of the processes that are still running."""
-    table = read_all()
-    ticks = sum(table[pid].cpu_ticks for pid in pids if pid in table)
-    return ticks / os.sysconf("SC_CLK_TCK")
+    total = 0.0
+    for pid in pids:
+        # Linux's ID of a process's CPU clock. The 10 ms ticks in /proc are too coarse for a short run.
+        with contextlib.suppress(OSError):
+            total += time.clock_gettime(~pid << 3 | 2)
+    return total
+
+
+def busy_cores(pids: Sequence[int], seconds: float) -> float:
+    """Wait for `seconds` and return the average number of cores that the processes used."""
+    begin, before = time.monotonic(), cpu_seconds(pids)
+    time.sleep(seconds)
+    return (cpu_seconds(pids) - before) / (time.monotonic() - begin)
+
+
+def machine_seconds() -> float:
+    """Return the machine's busy CPU time, including kernel and steal time."""
+    user, nice, system, _idle, _iowait, *interrupts_and_steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return (user + nice + system + sum(interrupts_and_steal)) / os.sysconf("SC_CLK_TCK")
+
+
+def disk_read_bytes(pids: Iterable[int]) -> int:
+    """Return how much the processes have read from disk rather than from the page cache."""
+    lines = (line for pid in pids for line in Path(f"/proc/{pid}/io").read_text().splitlines())
+    return sum(int(line.split()[1]) for line in lines if line.startswith("read_bytes:"))
+
+
+def resident_bytes(pids: Iterable[int]) -> int:
+    """Return the total resident set size of the processes, which is much cheaper to read than their PSS."""
+    return os.sysconf("SC_PAGESIZE") * sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids)
 
 
 def proportional_bytes(pids: Iterable[int]) -> int:

@@ -9,22 +9,23 @@ from typing import Any
 
 from bench.cases import Case, Kind
 
+_RATE = {"per_second": "throughput_ratio", "cpu_s_per_million": "cpu_ratio"}
+_RATE_AND_LATENCY = {**_RATE, "p50_us": "p50_ratio", "p99_us": "p99_ratio"}
 # For each kind of case: metric -> name of its ratio.
 _RATIOS: Mapping[Kind, Mapping[str, str]] = {
-    "flow": {"per_second": "throughput_ratio", "cpu_s_per_million": "cpu_ratio"},
-    "request": {
-        "per_second": "throughput_ratio",
-        "cpu_s_per_million": "cpu_ratio",
-        "p50_us": "p50_ratio",
-        "p99_us": "p99_ratio",
+    "flow": _RATE,
+    "request": _RATE_AND_LATENCY,
+    "store": _RATE_AND_LATENCY,
+    "deliver": _RATE,
+    "api": _RATE_AND_LATENCY,
+    "cli": _RATE_AND_LATENCY,
+    "backlog": {
+        **_RATE,
+        "live_p50_us": "live_p50_ratio",
+        "live_p99_us": "live_p99_ratio",
+        "disk_read_mib": "disk_read_ratio",
     },
-    "store": {
-        "per_second": "throughput_ratio",
-        "cpu_s_per_million": "cpu_ratio",
-        "p50_us": "p50_ratio",
-        "p99_us": "p99_ratio",
-    },
-    "deliver": {"per_second": "throughput_ratio", "cpu_s_per_million": "cpu_ratio"},
+    "memory": {"memory_mib": "memory_ratio"},
     "idle": {"cpu_s_per_million": "cpu_ratio", "bytes_per_connection": "bytes_per_connection_ratio"},
     "interest": {
         "settle_ms": "settle_ratio",
@@ -100,6 +101,24 @@ def build_row(case: Case, *, ours: ServerResults, theirs: ServerResults) -> dict
     return row
 
 
+def relate_to_fdatasync(case: Case, row: Mapping[str, Any], fdatasync_us: float) -> dict[str, float | None]:
+    """Return the row's `disk` entry.
+
+    For a publish that nats-server did not fsync, the entry compares our p50 with theirs plus one fdatasync.
+    """
+    theirs = row["theirs"].get("p50_us")
+    if case.sync == "always" or case.kind == "api" or theirs is None:
+        return {"fdatasync_us": fdatasync_us}
+    bound = theirs + fdatasync_us
+    return {"fdatasync_us": fdatasync_us, "bound_us": bound, "bound_ratio": ratio(row["ours"].get("p50_us"), bound)}
+
+
+def relate_to_write_rate(row: Mapping[str, Any], bytes_per_second: float) -> dict[str, float | None]:
+    """Return the row's `disk` entry, with the share of the disk's rate that our payloads on all replicas reach."""
+    stored = row["ours"].get("stored_bytes_per_second")
+    return {"synced_bytes_per_second": bytes_per_second, "share": ratio(stored, bytes_per_second)}
+
+
 def failed(row: Mapping[str, Any]) -> bool:
     """Return whether any round failed or lost messages on either server."""
     return any(row[label]["errors"] or row[label]["lost"] for label in ("ours", "theirs"))
@@ -122,6 +141,8 @@ def _main_metric(case: Case, metrics: Mapping[str, float]) -> float:
             return metrics["bytes_per_connection"]
         case "interest":
             return metrics["settle_ms"]
+        case "memory":
+            return metrics["memory_mib"]
         case "startup":
             return metrics["startup_ms"]
         case _:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import statistics
 import subprocess
 import tempfile
@@ -24,6 +25,10 @@ _STARTS_PER_ROUND = 3
 # A new server may still be starting helper processes, so wait a bounded time for its process tree to settle.
 _SETTLE_SECONDS = 0.1
 _SETTLE_SECONDS_MAX = 5.0
+# Servers are quiet once they use less than this many cores for one interval. Some never are, so the wait is bounded.
+_QUIET_CORES = 0.25
+_QUIET_INTERVAL_S = 0.05
+_QUIET_SECONDS_MAX = 1.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +86,10 @@ class Comparison:
             raise RoundFailedError(str(server.failure("a server process exited during the round")))
         # Processes started during the round count with all their CPU time.
         late = process_table.cpu_seconds(set(after) - set(before))
+        if case.sync:
+            # Otherwise one server's deferred work and unsynced pages would slow the other's round.
+            wait_quiet(after)
+            os.sync()
         return extract_metrics({**result, "server_cpu_s": result["server_cpu_s"] + late})
 
     def _seconds_max(self) -> float:
@@ -160,6 +169,13 @@ def parse_result(output: str, stderr: str) -> Mapping[str, Any]:
     if "error" in result:
         raise RoundFailedError(result["error"], lost=result.get("lost", 0))
     return dict(result)
+
+
+def wait_quiet(pids: Sequence[int]) -> None:
+    """Wait a bounded time for the processes to finish deferred work."""
+    end = time.monotonic() + _QUIET_SECONDS_MAX
+    while process_table.busy_cores(pids, _QUIET_INTERVAL_S) >= _QUIET_CORES and time.monotonic() < end:
+        pass
 
 
 def _wait_settled(server: Server | ServerGroup) -> None:

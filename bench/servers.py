@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import select
 import signal
 import socket
 import subprocess
@@ -79,12 +80,18 @@ class Server:
             *self._config_flags(transport, config + (node.config if node else ""), storage),
             *(node.flags if node else ()),
         )
-        arguments = [*launch.command, "-a", HOST, "-p", str(port), *extra_flags]
+        self._port = port
+        self._arguments = [*launch.command, "-a", HOST, "-p", str(port), *extra_flags]
+        self.start()
+
+    def start(self, seconds_max: float = START_SECONDS_MAX) -> None:
+        """Start the process, or start it again with the same ports and store after it has ended."""
         begin = time.monotonic()
+        self._start_seconds_max = seconds_max
         with self._log.open("wb") as log:
             # Use a new session, so that leftover processes can be killed as a group.
             self._process = subprocess.Popen(
-                arguments,
+                self._arguments,
                 cwd=REPOSITORY,
                 stdin=subprocess.DEVNULL,
                 stdout=log,
@@ -92,8 +99,8 @@ class Server:
                 start_new_session=True,
             )
         try:
-            self.startup_seconds = self._wait_info(port, begin)
-            if self.load_port != port:
+            self.startup_seconds = self._wait_info(self._port, begin)
+            if self.load_port != self._port:
                 self._wait_listening(self.load_port, begin)
         except BaseException:
             self.stop()
@@ -133,6 +140,19 @@ class Server:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(self._process.pid, signal.SIGKILL)
         self._process.wait()
+
+    def kill(self) -> None:
+        """Send SIGKILL to all processes, and wait until they have released their ports and files."""
+        with contextlib.ExitStack() as stack:
+            handles = []
+            for pid in self.processes() if self.alive() else ():
+                with contextlib.suppress(ProcessLookupError):
+                    handles.append(os.pidfd_open(pid))
+                    stack.callback(os.close, handles[-1])
+                    signal.pidfd_send_signal(handles[-1], signal.SIGKILL)
+            for handle in handles:
+                select.select([handle], [], [], STOP_SECONDS_MAX)
+        self.stop()
 
     def failure(self, text: str) -> ServerFailedError:
         """Build an error that includes the tail of the log."""
@@ -176,8 +196,8 @@ class Server:
     def _check_startup(self, begin: float, problem: str) -> None:
         if not self.alive():
             raise self.failure(f"{self._launch.label} exited with status {self._process.returncode} during startup")
-        if time.monotonic() - begin > START_SECONDS_MAX:
-            raise self.failure(f"{self._launch.label} {problem} within {START_SECONDS_MAX:.0f} s")
+        if time.monotonic() - begin > self._start_seconds_max:
+            raise self.failure(f"{self._launch.label} {problem} within {self._start_seconds_max:.0f} s")
 
 
 class ServerGroup:
@@ -198,11 +218,6 @@ class ServerGroup:
     def addresses(self) -> tuple[str, ...]:
         """Server addresses. Publishers use the first and subscribers the last."""
         return tuple(server.address for server in self._servers)
-
-    @property
-    def port(self) -> int:
-        """The client port of the first server."""
-        return self._servers[0].load_port
 
     def alive(self) -> bool:
         """Return whether all servers are running."""

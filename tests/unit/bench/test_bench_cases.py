@@ -1,10 +1,12 @@
 """Benchmark case names and their generator arguments."""
 
+import itertools
 from pathlib import Path
 
 import pytest
 
 from bench.cases import CIPHERS, SIZES, STREAM_SIZES, STREAM_SYNCS, TOPOLOGY_SIZES, all_cases, select
+from bench.jetstream.comparison import WORKLOADS
 from bench.servers import StorageSpec
 
 SHAPES = (
@@ -18,6 +20,26 @@ SHAPES = (
     "subjects-10k",
     "tls-pubsub-1x1",
     "ws-pubsub-1x1",
+)
+WORKLOAD_CASES = (
+    "api-{}-account-info",
+    "api-{}-stream-info",
+    "api-{}-consumer-info",
+    "api-{}-message-get",
+    "api-{}-stream-by-subject",
+    "api-{}-list-streams",
+    "api-{}-create-stream",
+    "api-{}-create-delete-consumer",
+    "cli-{}-pub-sync-128",
+    "cli-{}-pub-async-1024",
+    "cli-{}-pub-async-65536",
+    "cli-{}-kv-put",
+    "cli-{}-kv-get",
+    "cli-{}-object-put",
+    "cli-{}-object-get",
+    "read-{}-kv-watch",
+    "read-{}-cold-backlog",
+    "memory-{}-node",
 )
 
 
@@ -35,9 +57,22 @@ def test_all_cases_are_listed_once() -> None:
         for sync in STREAM_SYNCS
     }
     expected |= {f"js-{variant}-{size}" for variant in (*CIPHERS, "memory", "pull", "push") for size in STREAM_SIZES}
+    expected |= {name.format(replication) for name in WORKLOAD_CASES for replication in ("r1", "r3")}
     names = [case.name for case in all_cases()]
     assert set(names) == expected
     assert len(names) == len(expected)
+
+
+def test_every_workload_has_a_case_and_every_such_case_a_workload() -> None:
+    assert {case.workload for case in all_cases()} - {""} == set(WORKLOADS)
+
+
+def test_cases_that_share_servers_are_consecutive_and_have_one_topology() -> None:
+    cases = [case for case in all_cases() if case.workload]
+    runs = {group: list(run) for group, run in itertools.groupby(cases, key=lambda case: case.server_group)}
+    assert [case for run in runs.values() for case in run] == cases
+    assert {case.replicas for case in runs["api-r3-"]} == {3}
+    assert {case.replicas for case in runs["api-r1-"]} == {1}
 
 
 def test_payload_size_matches_name() -> None:
@@ -55,15 +90,13 @@ def test_transport_matches_name() -> None:
 def test_topology_matches_name() -> None:
     for case in all_cases():
         first = case.name.partition("-")[0]
-        expected = (
-            "three" if case.name.startswith("js-r3-") else first if first in ("route", "leaf", "gateway") else None
-        )
+        expected = "three" if "-r3-" in case.name else first if first in ("route", "leaf", "gateway") else None
         assert case.topology == expected
 
 
 def test_sync_mode_matches_name() -> None:
     for case in all_cases():
-        assert (case.sync is not None) == case.name.startswith("js-")
+        assert (case.sync is not None) == case.name.startswith(("js-", "api-", "cli-", "read-", "memory-"))
         assert (case.sync == "always") == case.name.endswith("-always")
 
 

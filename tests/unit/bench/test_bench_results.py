@@ -13,6 +13,8 @@ from bench.results import (
     failed,
     limited_by_generator,
     ratio,
+    relate_to_fdatasync,
+    relate_to_write_rate,
 )
 from bench.table import format_errors, format_rate, format_row
 
@@ -109,6 +111,27 @@ def test_background_load_is_flagged() -> None:
     assert background_load(row) == 0.75
     assert "noisy: other processes used 0.8 cores" in format_row(row)
     assert background_load(build_row(case("pub-1-128"), ours=side(flow(1e6)), theirs=side(flow(1e6)))) is None
+
+
+def test_sync_publish_is_compared_with_their_latency_plus_one_fdatasync() -> None:
+    sync = case("cli-r1-pub-sync-128")
+    row = build_row(sync, ours=side({**flow(1.0), "p50_us": 300.0}), theirs=side({**flow(1.0), "p50_us": 50.0}))
+    row["disk"] = relate_to_fdatasync(sync, row, 150.0)
+    assert "fdatasync 150 us, our p50 / (theirs + fdatasync = 200 us) = 1.50x" in format_row(row)
+    assert relate_to_fdatasync(case("js-r1-sync-128-always"), row, 150.0) == {"fdatasync_us": 150.0}
+
+
+def test_stored_bytes_are_compared_with_the_write_rate() -> None:
+    large = case("cli-r1-pub-async-65536")
+    row = build_row(large, ours=side({**flow(1.0), "stored_bytes_per_second": 80 * 2**20}), theirs=side(flow(1.0)))
+    row["disk"] = relate_to_write_rate(row, 100 * 2**20)
+    assert format_row(row).endswith("   disk writes 100 MiB/s synced, we store 80% of that")
+
+
+def test_disk_figures_survive_failed_rounds() -> None:
+    row = build_row(case("cli-r1-pub-sync-128"), ours=side(), theirs=side({**flow(1.0), "p50_us": 50.0}))
+    assert format_row({**row, "disk": relate_to_fdatasync(case("cli-r1-pub-sync-128"), row, 1.0)}).endswith("= -")
+    assert format_row({**row, "disk": relate_to_write_rate(row, 2**20)}).endswith("1 MiB/s synced")
 
 
 def test_rate_formatting() -> None:

@@ -1,0 +1,1 @@
+"""What applications do with JetStream, and the servers that these workloads run on."""

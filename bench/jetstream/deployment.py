@@ -1,0 +1,113 @@
+"""One or three JetStream servers of one implementation, ready for load."""
+
+from __future__ import annotations
+
+import contextlib
+import dataclasses
+import json
+import os
+import tempfile
+import time
+import urllib.request
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from bench import process_table
+from bench.api_client import ApiClient, ApiError
+from bench.rounds import RoundFailedError, run_generator, wait_quiet
+from bench.servers import LaunchSpec, Server, ServerFailedError, StorageSpec, free_port
+from bench.topologies import HOST, Node, build_nodes
+
+# Everything that a slow, overloaded or broken server can cause.
+FAILURES = (RoundFailedError, ServerFailedError, ApiError, OSError)
+_LOAD_SECONDS_MAX = 900.0
+# nats-server drops API requests while it has no meta leader, so an attempt is short.
+_READY_ATTEMPT_S = 0.25
+_HEALTH_PAUSE_S = 0.05
+
+
+class Deployment:
+    """`replicas` servers at their defaults, in a directory of their own. Use as a context manager.
+
+    `config` is added to each server's configuration. With `monitored`, each has an HTTP port.
+    """
+
+    def __init__(
+        self, launch: LaunchSpec, *, generator: Path, replicas: int, config: str = "", monitored: bool = False
+    ) -> None:
+        self.replicas = replicas
+        self.servers: list[Server] = []
+        self._generator = generator
+        self._http_ports: list[int] = []
+        with contextlib.ExitStack() as stack:
+            self.directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=launch.directory)))
+            self.store = self.directory / "store"
+            launch = dataclasses.replace(launch, directory=self.directory)
+            storage = StorageSpec(directory=self.store, sync="default")
+            for node in build_nodes("three", free_port) if replicas > 1 else (Node(number=0),):
+                if monitored:
+                    self._http_ports.append(free_port())
+                    node = dataclasses.replace(node, flags=(*node.flags, "-m", str(self._http_ports[-1])))
+                self.servers.append(Server(launch, "tcp", node=node, storage=storage, config=config))
+                # The data is discarded, and a clean shutdown with many streams takes long.
+                stack.callback(self.servers[-1].kill)
+            for number in range(replicas):
+                with self.client(number) as client:
+                    client.request_until_accepted("INFO", attempt_s=_READY_ATTEMPT_S)
+            self._cleanup = stack.pop_all()
+
+    def __enter__(self) -> Deployment:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._cleanup.close()
+
+    def server(self, number: int) -> Server:
+        """Return server `number`, counting round-robin."""
+        return self.servers[number % self.replicas]
+
+    def client(self, number: int = 0, *, user: str = "") -> ApiClient:
+        """Connect to a server."""
+        return ApiClient(self.server(number).load_port, user=user)
+
+    def call(self, call: str, body: str = "", *, user: str = "") -> dict[str, Any]:
+        """Repeat an idempotent API request until it succeeds."""
+        with self.client(user=user) as client:
+            return client.request_until_accepted(call, body)
+
+    def create_stream(self, name: str, subject: str, *, user: str = "", **settings: object) -> None:
+        """Create a file stream with a replica on every server."""
+        config = {"name": name, "subjects": [subject], "num_replicas": self.replicas, **settings}
+        self.call(f"STREAM.CREATE.{name}", json.dumps(config), user=user)
+
+    def generate(self, load: Sequence[str], *, server: int = 0) -> Mapping[str, Any]:
+        """Run the load generator against a server and return its report."""
+        pids = ",".join(map(str, self.processes()))
+        command = [str(self._generator), *load, "--addr", self.server(server).address, "--server-pids", pids]
+        return run_generator(command, _LOAD_SECONDS_MAX)
+
+    def processes(self) -> tuple[int, ...]:
+        """Return the PIDs of all servers' processes."""
+        return tuple(pid for server in self.servers for pid in server.processes())
+
+    def memory_bytes(self) -> int:
+        """Return the proportional set size of all servers."""
+        return process_table.proportional_bytes(self.processes())
+
+    def settle(self) -> None:
+        """Wait for deferred work and write all dirty pages, so that neither falls into the next measurement."""
+        wait_quiet(self.processes())
+        os.sync()
+
+    def wait_healthy(self, number: int, seconds_max: float) -> None:
+        """Wait until `/healthz` of a monitored server is ok."""
+        url, end = f"http://{HOST}:{self._http_ports[number]}/healthz", time.monotonic() + seconds_max
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        while (left_s := end - time.monotonic()) > 0:
+            asked = time.monotonic()
+            with contextlib.suppress(OSError), opener.open(url, timeout=left_s):
+                return
+            # A check of many streams is expensive. Leave the server at least half of the time.
+            time.sleep(max(_HEALTH_PAUSE_S, min(time.monotonic() - asked, 1.0)))
+        raise RoundFailedError(f"not healthy within {seconds_max:.0f} s")

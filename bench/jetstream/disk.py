@@ -1,0 +1,56 @@
+"""The disk's own limits, and eviction of files from the page cache."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import statistics
+import tempfile
+import time
+from pathlib import Path
+
+_PAGE_BYTES = 4096
+_OVERWRITES = 200
+_APPEND_BYTES = 8 * 1024 * 1024
+_APPENDS = 8
+_APPEND_RUNS = 3
+
+
+def fdatasync_seconds(directory: Path) -> float:
+    """Return the median time to overwrite 4 KiB of an existing file and fdatasync it."""
+    seconds = []
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        # Page by page, because the kernel may write back a large folio as a whole.
+        for _ in range(_OVERWRITES):
+            file.write(bytes(_PAGE_BYTES))
+        os.fsync(file.fileno())
+        for page in range(_OVERWRITES):
+            data, begin = os.urandom(_PAGE_BYTES), time.perf_counter()
+            os.pwrite(file.fileno(), data, page * _PAGE_BYTES)
+            os.fdatasync(file.fileno())
+            seconds.append(time.perf_counter() - begin)
+    return statistics.median(seconds)
+
+
+def synced_bytes_per_second(directory: Path) -> float:
+    """Return the median rate of writing a new file of 64 MiB with an fdatasync after every 8 MiB."""
+    data, rates = os.urandom(_APPEND_BYTES), []
+    for _ in range(_APPEND_RUNS):
+        with tempfile.TemporaryFile(dir=directory) as file:
+            begin = time.perf_counter()
+            for _ in range(_APPENDS):
+                file.write(data)
+                file.flush()
+                os.fdatasync(file.fileno())
+            rates.append(_APPENDS * _APPEND_BYTES / (time.perf_counter() - begin))
+    return statistics.median(rates)
+
+
+def evict(directory: Path) -> None:
+    """Remove the files below `directory` from the page cache. Only clean pages can go, so each file is synced first."""
+    for parent, _, names in os.walk(directory):
+        for path in filter(Path.is_file, (Path(parent, name) for name in names)):
+            # The server may delete a file at any time.
+            with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+                os.fsync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
