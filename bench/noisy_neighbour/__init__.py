@@ -1,0 +1,1 @@
+"""One account's latency while another account overloads the same servers."""
