@@ -87,6 +87,11 @@ impl Forwarder {
         self.shared.submit(Box::new(command));
     }
 
+    /// While `hold` is set, commands are queued without waking the thread, so that it runs them as one batch.
+    pub fn hold_commands(&self, hold: bool) {
+        self.shared.hold_commands(hold);
+    }
+
     /// Runs `query` on the forwarding thread and waits for the result. All events that precede the result are published
     /// before this returns.
     pub fn call<T: Send + 'static>(
@@ -100,11 +105,13 @@ impl Forwarder {
             // The caller is blocked on the receiver, so this fails only at process exit.
             let _ = sender.send(result);
         });
+        self.shared.announce_commands();
         receiver.recv().map_err(|_| StoppedError)
     }
 
     /// Stops the thread and closes its sockets.
     pub fn stop(&mut self) {
+        self.shared.hold_commands(false);
         self.shared.stop.store(true, Ordering::Release);
         self.shared.wake_thread.wake();
         if let Some(thread) = self.thread.take() {

@@ -543,6 +543,11 @@ impl Engine {
         });
     }
 
+    /// While `hold` is set, commands are queued without waking the forwarding thread.
+    fn hold_commands(&self, hold: bool) {
+        self.forwarder.hold_commands(hold);
+    }
+
     /// Returns engine-wide counters.
     fn totals<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
         let (totals, now_ns) = self.query(py, |event_loop| (event_loop.engine().totals(), event_loop.now_ns()))?;

@@ -10,6 +10,7 @@ from services.jetstream_node.api import bodies
 from services.jetstream_node.api.dead_letter_check import DeadLetterCheck
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Request, build_consumer_info, paginate
 from services.jetstream_node.consumers import sourcing, validation
+from services.jetstream_node.consumers.index import ConsumerIndex
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.replicas.lifecycle import StreamLifecycle
 from services.jetstream_node.replicas.stream_info import InfoBuilder
@@ -105,7 +106,7 @@ class ConsumerHandlers:
         config, action = params.config, params.action
         if config.num_replicas > 1 and (self._settings.standalone or config.direct):
             raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
-        account, stream = request.account, request.stream()
+        account, stream, now, read_scope = request.account, request.stream(), request.now, request.read_scope
         token = short_hash(f"{stream.name} {request.now_ns}")
         check_identity(stream, config, request.headers)
         if self._machine.store_format == 1:
@@ -113,7 +114,7 @@ class ConsumerHandlers:
         config = sourcing.adapt_config(config, stream=stream, token=token)
         await self._dead_letters.check(account, stream, config)
         name = config.name or token
-        existing = stream.consumers.get(name)
+        existing, index = stream.consumers.get(name), self._lifecycle.consumer_index(stream)
         config = validation.normalize_config(
             config,
             stream=stream.config,
@@ -121,31 +122,27 @@ class ConsumerHandlers:
             pedantic=params.pedantic,
             existing=existing.config if existing else None,
         )
-        request.read_scope.check_consumer(config, stream.config)
+        read_scope.check_consumer(config, stream.config)
         if existing is None:
             if action == "update":
                 raise ApiError(ErrorCode.CONSUMER_DOES_NOT_EXIST)
             if not (config.direct or config.sourcing):
-                self._capacity.check_consumer(account, stream, name)
-            _check_workqueue(stream, config, name=name, is_new=True)
+                self._capacity.check_consumer(account, stream, index.counted)
+            _check_workqueue(stream, index, config, name=name, is_new=True)
         else:
-            request.read_scope.check_consumer(existing.config, stream.config)
+            read_scope.check_consumer(existing.config, stream.config)
             if action == "create" and existing.config != config:
                 raise ApiError(ErrorCode.CONSUMER_EXISTS)
             bound = existing.config.deliver_subject != config.deliver_subject and await self._is_bound(stream, existing)
-            _check_workqueue(stream, config, name=name, is_new=False)
+            _check_workqueue(stream, index, config, name=name, is_new=False)
             config = validation.validate_update(existing.config, config, bound=bound)
         if existing is not None and existing.config == config and not sourcing.resumes_at_ack_floor(config):
             consumer, view = existing, await self._query(stream, name)
         else:
-            stream.pending_consumers[name] = config
-            try:
-                view = await self._lifecycle.create_consumer(account, stream, config, name=name, created=request.now)
-            finally:
-                del stream.pending_consumers[name]
+            view = await self._lifecycle.create_consumer(account, stream, config, name=name, created=now)
             consumer = stream.consumers[name]
-        info = await self._build_info(stream, consumer, view, now=request.now, versions=True)
-        if existing is None and info.get("cluster", {}).keys() >= {"leader", "replicas"}:
+        info = await self._build_info(stream, consumer, view, now=now, versions=True)
+        if existing is None and "replicas" in info.get("cluster", ()) and "leader" in info["cluster"]:
             self._lifecycle.advise(
                 account, advisories.leader_changed(account.name, stream.name, info["cluster"], consumer=name)
             )
@@ -159,8 +156,10 @@ class ConsumerHandlers:
         """Return the stricter of the server's and the account's limits."""
         server_limits = self._settings.options.limits
         account_limits = account.limits_for(stream.config.num_replicas)
-        candidates = (server_limits.max_ack_pending, account_limits.max_ack_pending if account_limits else 0)
-        return replace(server_limits, max_ack_pending=min((limit for limit in candidates if limit > 0), default=0))
+        if account_limits is None or account_limits.max_ack_pending <= 0:
+            return server_limits
+        candidates = (server_limits.max_ack_pending, account_limits.max_ack_pending)
+        return replace(server_limits, max_ack_pending=min(limit for limit in candidates if limit > 0))
 
     async def _is_bound(self, stream: Stream, consumer: Consumer) -> bool:
         view = await self._query(stream, consumer.name)
@@ -178,7 +177,9 @@ class ConsumerHandlers:
     async def names(self, request: Request) -> JsonObject:
         """Return a page of a stream's consumer names."""
         params = decode_optional(request.body, bodies.ConsumerList, strict=self._settings.options.strict)
-        paging, names = paginate(sorted(_list_visible_consumers(request.stream())), params.offset, limit=NAMES_PAGE)
+        paging, names = paginate(
+            self._lifecycle.consumer_index(request.stream()).visible_names(), params.offset, limit=NAMES_PAGE
+        )
         return paging | {"consumers": names}
 
     async def list(self, request: Request) -> JsonObject:
@@ -190,8 +191,8 @@ class ConsumerHandlers:
         stream = request.stream()
         # Keep a reference: the registry drops the consumers if leadership is lost during the awaits below.
         consumers = stream.consumers
-        paging, names = paginate(sorted(_list_visible_consumers(stream)), params.offset, limit=LIST_PAGE)
-        result = await self._store.query(stream.group, queries.Consumers()) if names else queries.ConsumerViews([])
+        paging, names = paginate(self._lifecycle.consumer_index(stream).visible_names(), params.offset, limit=LIST_PAGE)
+        result = await self._store.query(stream.group, queries.Consumers(names)) if names else queries.ConsumerViews([])
         views = {view.name: view for view in result.consumers}
         infos = [
             await self._build_info(stream, consumers[name], views[name], now=request.now)
@@ -255,16 +256,10 @@ class ConsumerHandlers:
         return await self._build_info(stream, consumer, view, now=request.now, versions=True)
 
 
-def _check_workqueue(stream: Stream, config: ConsumerConfig, *, name: str, is_new: bool) -> None:
+def _check_workqueue(stream: Stream, index: ConsumerIndex, config: ConsumerConfig, *, name: str, is_new: bool) -> None:
     """Apply the rules of work queue retention. The consumers of mirrors and sources are exempt."""
     if stream.config.retention != "workqueue" or config.direct or config.sourcing:
         return
     if is_new:
         validation.check_workqueue_policies(config)
-    others = stream.other_consumer_configs(name)
-    validation.check_workqueue_overlap(config, (other for other in others if not (other.direct or other.sourcing)))
-
-
-def _list_visible_consumers(stream: Stream) -> list[str]:
-    """Return consumer names, omitting the direct consumers of mirrors and sources."""
-    return [name for name, consumer in stream.consumers.items() if not consumer.config.direct]
+    index.check_workqueue_overlap(name, config)

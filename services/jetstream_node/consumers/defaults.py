@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
@@ -31,6 +32,7 @@ _MINIMUMS: Final = {
     "inactive_threshold": 0,
     "priority_timeout": 0,
 }
+_get_bounded: Final = attrgetter(*_MINIMUMS)
 
 
 class _Adjustment(Struct, frozen=True):
@@ -68,7 +70,7 @@ def apply_defaults(
 
 
 def _iter_adjustments(config: ConsumerConfig, stream: StreamConfig, limits: JetStreamLimits) -> Iterator[_Adjustment]:
-    for field, minimum in _MINIMUMS.items():
+    for field, minimum in _MINIMUMS.items() if min(_get_bounded(config)) < 0 else ():
         if getattr(config, field) < minimum:
             yield _Adjustment(field, minimum, f"{field} must {'be set to -1' if minimum else 'not be negative'}")
     if config.backoff and config.ack_wait != config.backoff[0]:

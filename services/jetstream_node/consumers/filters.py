@@ -1,7 +1,8 @@
 """Comparison of many filter subjects at once.
 
 Both sides are split by token, one position at a time, and only groups that can still match are compared further. The
-cost is the number of tokens times the number of distinct wildcard layouts, instead of the number of pairs.
+cost is the number of tokens times the number of distinct wildcard layouts, instead of the number of pairs. No
+algorithm is fast for every input, so `WorkLimit` rejects those with thousands of layouts.
 """
 
 from __future__ import annotations
@@ -9,26 +10,53 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final, TypeAlias
 
-_Group: TypeAlias = list[list[str]]
-"""Tokenized filters, each followed by `_END`."""
-_END: Final = ""
+from services.jetstream_node.schema.errors import ApiError
+from services.shared.wire.jetstream_errors import ErrorCode
+
+Group: TypeAlias = list[list[str]]
+"""Tokenized filters, each followed by `END`."""
+END: Final = "."
+GROUP_STEPS: Final = 8
+"""The cost of comparing two groups, besides one step for each of their members."""
+_STEPS_MIN: Final = 1_000_000
+_STEPS_PER_TOKEN: Final = 12
+
+
+class WorkLimit:
+    """Keeps the cost of one comparison linear in the number of `tokens` compared."""
+
+    __slots__ = ("_steps_left",)
+
+    def __init__(self, tokens: int) -> None:
+        self._steps_left = _STEPS_MIN + _STEPS_PER_TOKEN * tokens
+
+    def spend(self, steps: int) -> None:
+        """Count work. Raise ApiError once it exceeds the limit."""
+        self._steps_left -= steps
+        if self._steps_left < 0:
+            text = "filter subjects are too complex to compare; use fewer different arrangements of wildcards"
+            raise ApiError(ErrorCode.BAD_REQUEST, text)
 
 
 def has_redundant_filter(filters: Sequence[str]) -> bool:
     """Return whether one of these valid filters matches every subject that another matches."""
-    everything = _tokenize(filters)
+    if len(filters) < 2:
+        return False
+    everything = tokenize(filters)
+    limit = WorkLimit(sum(map(len, everything)))
     stack = [(everything, everything, 0)]
     while stack:
         wide, narrow, depth = stack.pop()
         if not _has_pair(wide, narrow):
             continue
-        by_token = _split(narrow, depth)
-        for token, group in _split(wide, depth).items():
+        limit.spend(GROUP_STEPS + len(wide) + len(narrow))
+        by_token = split_by_token(narrow, depth)
+        for token, group in split_by_token(wide, depth).items():
             if token in ("*", ">"):
-                covered = _without(narrow, depth, (_END, ">") if token == "*" else (_END,))
+                covered = _without(narrow, depth, (END, ">") if token == "*" else (END,))
             else:
                 covered = by_token.get(token, [])
-            if token not in (_END, ">"):
+            if token not in (END, ">"):
                 stack.append((group, covered, depth + 1))
             elif _has_pair(group, covered):
                 return True
@@ -37,39 +65,44 @@ def has_redundant_filter(filters: Sequence[str]) -> bool:
 
 def any_overlap(filters: Iterable[str], others: Iterable[str]) -> bool:
     """Return whether a subject matches both one of `filters` and one of `others`. All must be valid."""
-    stack = [(_tokenize(filters), _tokenize(others), 0)]
+    left, right = tokenize(filters), tokenize(others)
+    limit = WorkLimit(sum(map(len, left + right)))
+    stack = [(left, right, 0)]
     while stack:
         left, right, depth = stack.pop()
         if not left or not right:
             continue
-        lefts, rights = _split(left, depth), _split(right, depth)
-        if all((lefts.pop(_END, None), rights.pop(_END, None))):
+        limit.spend(GROUP_STEPS + len(left) + len(right))
+        lefts, rights = split_by_token(left, depth), split_by_token(right, depth)
+        if all((lefts.pop(END, None), rights.pop(END, None))):
             return True
         if (">" in lefts and rights) or (">" in rights and lefts):
             return True
         if "*" in lefts:
-            stack.append((lefts.pop("*"), _without(right, depth, (_END,)), depth + 1))
+            stack.append((lefts.pop("*"), _without(right, depth, (END,)), depth + 1))
         if "*" in rights:
-            stack.append((_without(left, depth, (_END, "*")), rights["*"], depth + 1))
+            stack.append((_without(left, depth, (END, "*")), rights["*"], depth + 1))
         stack += ((group, rights[token], depth + 1) for token, group in lefts.items() if token in rights)
     return False
 
 
-def _tokenize(filters: Iterable[str]) -> _Group:
-    return [[*subject.split("."), _END] for subject in filters]
+def tokenize(filters: Iterable[str]) -> Group:
+    """Split each filter into its tokens."""
+    return [[*subject.split("."), END] for subject in filters]
 
 
-def _split(group: _Group, depth: int) -> dict[str, _Group]:
-    by_token: dict[str, _Group] = {}
+def split_by_token(group: Group, depth: int) -> dict[str, Group]:
+    """Group the filters by their token at `depth`."""
+    by_token: dict[str, Group] = {}
     for tokens in group:
         by_token.setdefault(tokens[depth], []).append(tokens)
     return by_token
 
 
-def _without(group: _Group, depth: int, excluded: tuple[str, ...]) -> _Group:
+def _without(group: Group, depth: int, excluded: tuple[str, ...]) -> Group:
     return [tokens for tokens in group if tokens[depth] not in excluded]
 
 
-def _has_pair(one: _Group, other: _Group) -> bool:
+def _has_pair(one: Group, other: Group) -> bool:
     """Return whether two different list entries can be picked, one from each group."""
     return bool(one and other) and (len(one) + len(other) > 2 or one[0] is not other[0])

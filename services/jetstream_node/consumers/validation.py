@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
 from msgspec.structs import replace
 
 from services.jetstream_node.consumers.defaults import SECOND_NS, apply_defaults, apply_ephemeral_default
-from services.jetstream_node.consumers.filters import any_overlap, has_redundant_filter
+from services.jetstream_node.consumers.filters import has_redundant_filter
 from services.jetstream_node.schema.config import (
     DESCRIPTION_BYTES_MAX,
     METADATA_BYTES_MAX,
@@ -66,7 +65,7 @@ def normalize_config(
     config = apply_defaults(config, stream=stream, limits=limits, pedantic=pedantic)
     _check_names(config)
     _check_replicas(config, stream)
-    if any(wait_ns < 0 for wait_ns in config.backoff):
+    if config.backoff and min(config.backoff) < 0:
         raise ApiError(ErrorCode.BACKOFF_NEGATIVE)
     if config.ack_wait < 0:
         raise ApiError(ErrorCode.ACK_WAIT_NEGATIVE)
@@ -89,7 +88,7 @@ def normalize_config(
     _check_sampling(config)
     if config.flow_control and not config.idle_heartbeat:
         raise ApiError(ErrorCode.FLOW_CONTROL_NEEDS_HEARTBEAT)
-    if metadata_size(config.metadata) > METADATA_BYTES_MAX:
+    if config.metadata and metadata_size(config.metadata) > METADATA_BYTES_MAX:
         raise ApiError(ErrorCode.CONSUMER_METADATA_TOO_LARGE)
     _check_priorities(config)
     config = apply_ephemeral_default(config, existing)
@@ -123,7 +122,7 @@ def _check_flow_control(config: ConsumerConfig) -> None:
 
 def _check_names(config: ConsumerConfig) -> None:
     for name, label in ((config.name, "consumer name"), (config.durable_name, "consumer durable name")):
-        if not is_valid_name(name):
+        if name and not is_valid_name(name):
             raise invalid_stream(f"{label} can not contain '.', '*', '>', '\\', '/'")
         if len(name.encode()) > NAME_CHARS_MAX:
             raise ApiError(ErrorCode.CONSUMER_NAME_TOO_LONG)
@@ -206,6 +205,8 @@ def _check_filters(config: ConsumerConfig) -> None:
     if config.filter_subject and config.filter_subjects:
         raise ApiError(ErrorCode.FILTER_AND_FILTERS)
     subjects = get_filters(config)
+    if not subjects:
+        return
     if "" in subjects:
         raise ApiError(ErrorCode.FILTER_EMPTY)
     if not all(map(is_valid_subject, subjects)):
@@ -260,16 +261,6 @@ def check_workqueue_policies(config: ConsumerConfig) -> None:
         raise ApiError(ErrorCode.WORKQUEUE_NEEDS_EXPLICIT_ACK)
     if config.deliver_policy != "all":
         raise ApiError(ErrorCode.WORKQUEUE_NEEDS_DELIVER_ALL)
-
-
-def check_workqueue_overlap(config: ConsumerConfig, others: Iterable[ConsumerConfig]) -> None:
-    """Reject overlapping filters: each message of a work queue belongs to one consumer."""
-    own = get_filters(config)
-    taken = [subject for other in others for subject in get_filters(other) or [">"]]
-    if taken and not own:
-        raise ApiError(ErrorCode.WORKQUEUE_MULTIPLE_UNFILTERED)
-    if any_overlap(own, taken):
-        raise ApiError(ErrorCode.WORKQUEUE_FILTER_NOT_UNIQUE)
 
 
 _IMMUTABLE_FIELDS: Final = (

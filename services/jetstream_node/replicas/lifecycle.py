@@ -6,8 +6,11 @@ it is removed. Callers validate requests first.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 
+from services.jetstream_node.consumers.index import ConsumerIndex
+from services.jetstream_node.replicas.batches import BATCH_SIZE, for_each_batch
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
@@ -29,9 +32,23 @@ from services.shared.wire.jetstream_errors import ErrorCode
 
 
 class StreamLifecycle:
-    """Keeps the registry's consumers and the stream worker's subscriptions up to date."""
+    """Keeps the registry's consumers and the stream worker's subscriptions up to date.
 
-    __slots__ = ("_advise", "_dead_letters", "_domain", "_restricted", "_served", "_source_links", "_staged", "_store")
+    `hold_output` delays subscriptions and publishes until the end of the event loop's turn, to send them together.
+    """
+
+    __slots__ = (
+        "_advise",
+        "_dead_letters",
+        "_domain",
+        "_hold_output",
+        "_indexes",
+        "_restricted",
+        "_served",
+        "_source_links",
+        "_staged",
+        "_store",
+    )
 
     def __init__(
         self,
@@ -41,12 +58,15 @@ class StreamLifecycle:
         source_links: SourceLinks,
         dead_letters: DeadLetterSubjects,
         advise: Callable[[int, Advisory], None],
+        hold_output: Callable[[], None],
     ) -> None:
+        self._hold_output = hold_output
         self._store = store
         self._domain = domain
         self._advise = advise
         self._dead_letters = dead_letters
         self._served: dict[int, tuple[Account, Stream, set[Subscription]]] = {}
+        self._indexes: dict[int, ConsumerIndex] = {}
         self._staged: set[int] = set()
         self._source_links = source_links
         self._restricted: frozenset[str] = frozenset()
@@ -82,25 +102,56 @@ class StreamLifecycle:
 
     async def serve(self, account: Account, stream: Stream) -> None:
         """Load a stream's consumers and subscribe to its subjects after becoming its leader."""
-        result = await self._store.query(stream.group, queries.Consumers())
-        stream.consumers = {
-            view.name: Consumer(view.name, view.config, view.created, view.watch) for view in result.consumers
-        }
+        stream.consumers, self._indexes[stream.group] = await self._load_consumers(stream.group)
         stream_subscriptions = set(iter_stream_subscriptions(account, stream))
         stream_subscriptions.update(self._dead_letters.subscriptions(account, stream))
         self._served[stream.group] = account, stream, stream_subscriptions
         if is_staged(stream.config):
             self._staged.add(stream.group)
         else:
-            self._subscribe(account, stream, stream_subscriptions)
+            await self._subscribe(account, stream, stream_subscriptions)
 
-    def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
-        subscriptions = sorted(stream_subscriptions)
-        for consumer in stream.consumers.values():
-            subscriptions += self._consumer_subscriptions(account, stream, consumer)
-            self._watch(account, consumer)
-        self._store.subscribe(subscriptions)
+    async def _load_consumers(self, group: int) -> tuple[dict[str, Consumer], ConsumerIndex]:
+        consumers: dict[str, Consumer] = {}
+        index = ConsumerIndex()
+        while True:
+            query = queries.ConsumerDefinitions(after=next(reversed(consumers), ""), limit=BATCH_SIZE)
+            page = (await self._store.query(group, query)).consumers
+            for each in page:
+                consumers[each.name] = Consumer(each.name, each.config, each.created, each.watch)
+                index.add(each.name, each.config)
+            if len(page) < BATCH_SIZE:
+                return consumers, index
+
+    async def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
+        self._hold_output()
+        self._store.subscribe(sorted(stream_subscriptions))
         self._source_links.start(account, stream)
+        await for_each_batch(list(stream.consumers.values()), partial(self._subscribe_consumers, account, stream))
+
+    def _subscribe_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:
+        self._hold_output()
+        subscriptions: list[Subscription] = []
+        for consumer in consumers:
+            if stream.consumers.get(consumer.name) is consumer:  # not deleted since an earlier batch
+                subscriptions += self._consumer_subscriptions(account, stream, consumer)
+                self._watch(account, consumer)
+        self._store.subscribe(subscriptions)
+
+    def _unsubscribe_consumers(
+        self, account: Account, stream: Stream, consumers: Sequence[Consumer], *, deleted: bool
+    ) -> None:
+        self._hold_output()
+        subscriptions: list[Subscription] = []
+        for consumer in consumers:
+            self._unwatch(consumer)
+            # Remove the ack subscriptions in any case: a reload may have lifted the restriction between two batches.
+            subscriptions += iter_consumer_subscriptions(
+                account, stream, consumer, domain=self._domain, restricts_reads=True
+            )
+            if deleted:
+                self._advise(account.number, advisories.consumer_action(stream.name, consumer.name, "delete"))
+        self._store.unsubscribe(subscriptions)
 
     def drain(self, group: int) -> None:
         """Withdraw interest in a stream's subjects before a leadership transfer.
@@ -120,23 +171,20 @@ class StreamLifecycle:
             subscription for subscription in stream_subscriptions if subscription[-1] == group << GROUP_BITS | PUBLISH
         )
 
-    def stop_serving(self, group: int, *, deleted: bool) -> None:
+    async def stop_serving(self, group: int, *, deleted: bool) -> None:
         """Stop serving a stream because leadership was lost or the stream was `deleted`."""
         account, stream, stream_subscriptions = self._served.pop(group)
         self._source_links.stop(group, deleted=deleted)
         self._staged.discard(group)
-        subscriptions = sorted(stream_subscriptions)
-        for consumer in stream.consumers.values():
-            self._unwatch(consumer)
-            subscriptions += self._consumer_subscriptions(account, stream, consumer)
-            if deleted:
-                self._advise(account.number, advisories.consumer_action(stream.name, consumer.name, "delete"))
-        self._store.unsubscribe(subscriptions)
+        consumers = list(stream.consumers.values())
         stream.consumers = {}
+        del self._indexes[group]
+        self._store.unsubscribe(sorted(stream_subscriptions))
+        await for_each_batch(consumers, partial(self._unsubscribe_consumers, account, stream, deleted=deleted))
         if deleted:
             self._advise(account.number, advisories.stream_action(stream.name, "delete"))
 
-    def reconfigure(self, group: int) -> None:
+    async def reconfigure(self, group: int) -> None:
         """Update a stream's subscriptions and sources after a configuration change."""
         if group not in self._served:
             return
@@ -146,7 +194,7 @@ class StreamLifecycle:
         self._served[group] = account, stream, after
         if group in self._staged and not is_staged(stream.config):
             self._staged.discard(group)
-            self._subscribe(account, stream, after)
+            await self._subscribe(account, stream, after)
             return
         self._store.unsubscribe(sorted(before - after))
         self._store.subscribe(sorted(after - before))
@@ -154,19 +202,30 @@ class StreamLifecycle:
 
     # Consumers.
 
+    def consumer_index(self, stream: Stream) -> ConsumerIndex:
+        """Return the index of `stream.consumers`. Both are empty unless the stream is served."""
+        return self._indexes.get(stream.group) or ConsumerIndex()
+
     async def create_consumer(
         self, account: Account, stream: Stream, config: ConsumerConfig, *, name: str, created: str
     ) -> ConsumerView:
         """Create or update a consumer and return its state."""
         before = stream.consumers.get(name)
         created = before.created if before else created
-        view = await self._store.execute(stream.group, commands.CreateConsumer(name, config, created))
+        index = self.consumer_index(stream)
+        index.add_pending(name, config)
+        try:
+            view = await self._store.execute(stream.group, commands.CreateConsumer(name, config, created))
+        finally:
+            index.remove_pending(name)
+        self._hold_output()
         if stream.group not in self._served:
             raise ApiError(ErrorCode.UNAVAILABLE)  # leadership lost; the new leader serves the consumer
         if before is not None:
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, before))
             self._unwatch(before)
         consumer = stream.consumers[name] = Consumer(name, config, created, view.watch)
+        self.consumer_index(stream).add(name, config)
         if stream.group not in self._staged:
             self._store.subscribe(self._consumer_subscriptions(account, stream, consumer))
             self._watch(account, consumer)
@@ -183,6 +242,8 @@ class StreamLifecycle:
         """Clean up after a consumer that was deleted by request or for inactivity."""
         consumer = stream.consumers.pop(name, None)
         if consumer is not None:
+            self._hold_output()
+            self.consumer_index(stream).remove(name)
             self._unwatch(consumer)
             self._advise(account.number, advisories.consumer_action(stream.name, name, "delete"))
             self._store.unsubscribe(self._consumer_subscriptions(account, stream, consumer))

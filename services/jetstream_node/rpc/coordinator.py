@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 
+from services.jetstream_node.cluster.info import count_consumer_replicas
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.state_machine import StreamAssignment
+from services.jetstream_node.replicas.batches import for_each_batch
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -41,8 +43,21 @@ class RpcCoordinator:
         online, peers = {announcement.node_id for announcement in self._nodes.online_nodes()}, stream.assignment.peers
         if not is_leader and 2 * sum(peer in online for peer in peers) > len(peers):
             return
-        for consumer in (None, *consumers):
-            cluster = (await self._info_builder.cluster_info(stream, consumer)).get("cluster", {})
-            if "replicas" in cluster and is_leader == ("leader" in cluster):
+        replicated = [each for each in consumers if count_consumer_replicas(each.config, stream.config) > 1]
+        await self._advise_leader(account, stream, [None], is_leader=is_leader)
+        if replicated:
+            await self._advise_leader(account, stream, replicated, is_leader=is_leader)
+
+    async def _advise_leader(
+        self, account: Account, stream: Stream, consumers: Sequence[Consumer | None], *, is_leader: bool
+    ) -> None:
+        """Publish an advisory for each consumer, or for the stream if it is None. All have the same peers."""
+        cluster = (await self._info_builder.cluster_info(stream, consumers[0])).get("cluster", {})
+
+        def advise(batch: Sequence[Consumer | None]) -> None:
+            for consumer in batch:
                 name = consumer.name if consumer else ""
                 self._advise(account.number, leader_changed(account.name, stream.name, cluster, consumer=name))
+
+        if "replicas" in cluster and is_leader == ("leader" in cluster):
+            await for_each_batch(consumers, advise)

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from functools import cache, partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, Union, cast, get_args, get_origin
 
 import msgspec
 from msgspec import Struct
@@ -81,7 +81,7 @@ def decode(body: bytes, kind: type[T], *, strict: bool) -> T:
     """Decode a request body. Raise ApiError with Go's error message if it is invalid."""
     if not body.strip():
         return kind()
-    plain: T | None = _build_plain_decoder(kind)(body)
+    plain: T | None = _build_plain_decoder(cast("Hashable", kind))(body)
     return _decode_request(body, kind, strict=strict) if plain is None else plain
 
 
@@ -121,7 +121,7 @@ def from_json(value: object, kind: type[T]) -> T:
 
     Unknown fields are ignored unless the struct sets `forbid_unknown_fields`.
     """
-    decoded: T = _build_internal_decoder(kind)(value)
+    decoded: T = _build_internal_decoder(cast("Hashable", kind))(value)
     return decoded
 
 

@@ -65,6 +65,21 @@ class ConsumerViews(Struct, frozen=True):
     consumers: list[ConsumerView]
 
 
+class ConsumerDefinition(Struct, frozen=True):
+    """A consumer without its state."""
+
+    name: str
+    created: str
+    config: ConsumerConfig
+    watch: int
+
+
+class DefinitionPage(Struct, frozen=True):
+    """The result of `ConsumerDefinitions`."""
+
+    consumers: list[ConsumerDefinition]
+
+
 class ConsumerBackup(Struct, frozen=True):
     """A consumer with its `state` in backup format."""
 
@@ -132,7 +147,16 @@ class ConsumerInfo(Query[ConsumerView], frozen=True, tag="consumer"):
 
 
 class Consumers(Query[ConsumerViews], frozen=True, tag="consumers"):
-    """Get the state of every consumer."""
+    """Get the state of every consumer, or of those in `names` that exist."""
+
+    names: list[str] | None = None
+
+
+class ConsumerDefinitions(Query[DefinitionPage], frozen=True, tag="definitions"):
+    """Get up to `limit` consumers in name order, starting after the name `after`."""
+
+    after: str
+    limit: int
 
 
 class ConsumerStates(Query[ConsumerBackups], frozen=True, tag="states"):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final, TypeAlias
 
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
@@ -12,6 +13,7 @@ from services.shared.engine.streams import ACK, FLOW, GROUP_BITS, PUBLISH, PULL
 
 API_PREFIX: Final = "$JS.API."
 _ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+_CHARACTER_OF_BYTE: Final = (_ALPHABET * 5)[:256].encode()
 _HASH_BYTES: Final = 8
 SUBJECT_BYTES_MAX: Final = 16 << 10
 """Maximum subject length in a configuration. By default, routes accept 64 KiB and clients can publish to 4 KiB."""
@@ -22,8 +24,10 @@ Subscription: TypeAlias = tuple[int, str, str, int]
 
 def short_hash(text: str) -> str:
     """Return the eight-character hash that abbreviates peer, account and stream names."""
-    digest = hashlib.sha256(text.encode()).digest()[:_HASH_BYTES]
-    return "".join(_ALPHABET[byte % len(_ALPHABET)] for byte in digest)
+    return hashlib.sha256(text.encode()).digest()[:_HASH_BYTES].translate(_CHARACTER_OF_BYTE).decode()
+
+
+_hash_account: Final = lru_cache(1024)(short_hash)
 
 
 def is_too_long(subject: str) -> bool:
@@ -58,7 +62,7 @@ def iter_consumer_subscriptions(
         yield account.number, f"{prefix}CONSUMER.MSG.NEXT.{name}", "", tag | PULL
     if restricts_reads or consumer.config.ack_policy in ("all", "explicit"):
         yield account.number, f"$JS.ACK.{name}.>", "", tag | ACK
-        yield account.number, f"$JS.ACK.{domain or '_'}.{short_hash(account.name)}.{name}.>", "", tag | ACK
+        yield account.number, f"$JS.ACK.{domain or '_'}.{_hash_account(account.name)}.{name}.>", "", tag | ACK
     if consumer.config.flow_control:
         yield account.number, f"$JS.FC.{name}.>", "", tag | FLOW
-        yield account.number, f"$JS.FC.{domain or '_'}.{short_hash(account.name)}.{name}.*", "", tag | FLOW
+        yield account.number, f"$JS.FC.{domain or '_'}.{_hash_account(account.name)}.{name}.*", "", tag | FLOW

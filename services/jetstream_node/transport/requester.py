@@ -15,6 +15,7 @@ from services.shared.engine.events import Delivery
 
 _INBOX_PREFIX: Final = "$JSC.R."
 _ALPHABET: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+_CHARACTER_OF_BYTE: Final = (_ALPHABET * 5)[:256].encode()
 _TOKEN_CHARS: Final = 8
 NUID_CHARS: Final = 22
 LIVENESS_CHECK_S: Final = 0.2
@@ -111,4 +112,4 @@ class Requester:
 
 def generate_token(length: int = _TOKEN_CHARS) -> str:
     """Return a random subject token."""
-    return "".join(random.choices(_ALPHABET, k=length))
+    return random.getrandbits(8 * length).to_bytes(length).translate(_CHARACTER_OF_BYTE).decode()

@@ -24,6 +24,8 @@ type Command = Box<dyn FnOnce(&mut EventLoop) + Send>;
 pub(crate) struct Shared {
     commands: Mutex<Vec<Command>>,
     has_commands: AtomicBool,
+    /// New commands wait for `hold_commands(false)` or a query.
+    is_holding: AtomicBool,
     pub(crate) stop: AtomicBool,
     pub(crate) wake_thread: Arc<Waker>,
     events: Mutex<EventQueue>,
@@ -40,6 +42,7 @@ impl Shared {
         Ok(Self {
             commands: Mutex::new(Vec::new()),
             has_commands: AtomicBool::new(false),
+            is_holding: AtomicBool::new(false),
             stop: AtomicBool::new(false),
             wake_thread: Arc::new(Waker::new()?),
             events: Mutex::new(EventQueue::new(PENDING_EVENTS_MAX, PENDING_EVENT_BYTES_MAX)),
@@ -120,6 +123,19 @@ impl Shared {
 
     pub(crate) fn submit(&self, command: Command) {
         lock(&self.commands).push(command);
+        if !self.is_holding.load(Ordering::SeqCst) {
+            self.announce_commands();
+        }
+    }
+
+    pub(crate) fn hold_commands(&self, hold: bool) {
+        self.is_holding.store(hold, Ordering::SeqCst);
+        if !hold && !lock(&self.commands).is_empty() {
+            self.announce_commands();
+        }
+    }
+
+    pub(crate) fn announce_commands(&self) {
         if !self.has_commands.swap(true, Ordering::AcqRel) {
             self.wake_thread.wake();
         }

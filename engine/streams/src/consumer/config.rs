@@ -47,45 +47,84 @@ pub enum PriorityPolicy {
     Prioritized,
 }
 
-/// Consumer configuration. Timestamps are RFC 3339 strings, empty if unset.
+/// Consumer configuration. Timestamps are RFC 3339 strings, empty if unset. The JSON omits default values.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConsumerConfig {
+    #[serde(skip_serializing_if = "is_default")]
     pub durable_name: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub name: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub description: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub deliver_policy: DeliverPolicy,
+    #[serde(skip_serializing_if = "is_default")]
     pub opt_start_seq: u64,
+    #[serde(skip_serializing_if = "is_default")]
     pub opt_start_time: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub ack_policy: AckPolicy,
+    #[serde(skip_serializing_if = "is_default")]
     pub ack_wait: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub max_deliver: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub backoff: Vec<i64>,
+    #[serde(skip_serializing_if = "is_default")]
     pub filter_subject: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub filter_subjects: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
     pub replay_policy: ReplayPolicy,
+    #[serde(skip_serializing_if = "is_default")]
     pub rate_limit_bps: u64,
+    #[serde(skip_serializing_if = "is_default")]
     pub sample_freq: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub max_waiting: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub max_ack_pending: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub flow_control: bool,
+    #[serde(skip_serializing_if = "is_default")]
     pub headers_only: bool,
+    #[serde(skip_serializing_if = "is_default")]
     pub max_batch: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub max_expires: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub max_bytes: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub deliver_subject: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub deliver_group: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub idle_heartbeat: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub inactive_threshold: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub num_replicas: i64,
+    #[serde(skip_serializing_if = "is_default")]
     pub mem_storage: bool,
+    #[serde(skip_serializing_if = "is_default")]
     pub direct: bool,
+    #[serde(skip_serializing_if = "is_default")]
     pub sourcing: bool,
+    #[serde(skip_serializing_if = "is_default")]
     pub metadata: Value,
+    #[serde(skip_serializing_if = "is_default")]
     pub pause_until: String,
+    #[serde(skip_serializing_if = "is_default")]
     pub priority_groups: Vec<String>,
+    #[serde(skip_serializing_if = "is_default")]
     pub priority_policy: PriorityPolicy,
+    #[serde(skip_serializing_if = "is_default")]
     pub priority_timeout: i64,
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl ConsumerConfig {

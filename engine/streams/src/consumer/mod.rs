@@ -26,6 +26,7 @@ mod timers;
 use std::collections::VecDeque;
 
 use natsfleet_core::collections::hash::Rng;
+use serde::Serialize;
 
 pub use config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
 pub(crate) use dead_letter::{DeadLetterGate, GiveUpRecord};
@@ -54,6 +55,15 @@ pub(crate) struct ConsumerContext<'a, B: BlockStorage> {
     pub(crate) rng: &'a mut Rng,
     pub(crate) now_ns: i64,
     pub(crate) format: Format,
+}
+
+/// A consumer without its state.
+#[derive(Debug, Serialize)]
+pub(crate) struct Definition<'a> {
+    name: &'a str,
+    created: &'a str,
+    config: &'a ConsumerConfig,
+    watch: u64,
 }
 
 /// Maximum length of a `DeliveryRun`.
@@ -144,6 +154,7 @@ impl Consumer {
         let mut filter = build_filter(&config);
         let position = Position::start(&config, &mut filter, store, ctx);
         let replay_to = store.totals().last_seq;
+        filter.track_from(replay_to + 1);
         Self::from_parts((number, name, created), config, (filter, position, replay_to), ctx.setup)
     }
 
@@ -263,7 +274,8 @@ impl Consumer {
 
     /// Counts a newly stored message that matches the filter.
     #[inline]
-    pub(crate) fn on_stored(&mut self) {
+    pub(crate) fn on_stored(&mut self, seq: u64) {
+        self.filter.on_match_stored(seq, self.position.delivered.stream + 1);
         if let Some(num_pending) = &mut self.leader.num_pending {
             *num_pending += 1;
         }
@@ -356,6 +368,12 @@ impl Consumer {
         });
     }
 
+    /// Returns what the control plane needs to serve the consumer. Unlike `info`, it reads nothing from the store.
+    pub(crate) fn definition(&self, setup: &StreamSetup) -> Definition<'_> {
+        let watch = u64::from(setup.group) << 32 | u64::from(self.number);
+        Definition { name: &self.name, created: &self.created, config: &self.config, watch }
+    }
+
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.number.to_le_bytes());
         push_string(out, self.name.as_bytes());
@@ -372,11 +390,7 @@ impl Consumer {
         let config: ConsumerConfig = serde_json::from_str(&config).ok()?;
         let replay_to = rest.u64()?;
         let position = Position::restore(config.ack_policy, rest)?;
-        Some(Self::from_parts(
-            (number, name, created),
-            config.clone(),
-            (build_filter(&config), position, replay_to),
-            setup,
-        ))
+        let filter = build_filter(&config);
+        Some(Self::from_parts((number, name, created), config, (filter, position, replay_to), setup))
     }
 }

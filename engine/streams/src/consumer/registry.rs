@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::ops::Bound;
 
 use natsfleet_core::collections::hash::{seeded_state, SeededState};
 use natsfleet_core::subjects::subject;
@@ -14,13 +15,21 @@ use crate::encoding::binary::{push_string, Reader};
 use crate::formats::Format;
 use crate::store::{BlockStorage, Filter, Store};
 
+/// Entries in the timer heap beyond two per consumer. Deleted consumers leave theirs behind.
+const STALE_TIMERS_MAX: usize = 1024;
+
+/// Bytes of a typical consumer in a checkpoint.
+const CHECKPOINT_BYTES_EACH: u64 = 384;
+
 /// All consumers of one stream.
 #[derive(Debug)]
 pub(crate) struct Consumers {
     list: HashMap<u32, Box<Consumer>, SeededState>,
     names: BTreeMap<String, u32>,
     next_number: u32,
-    /// Consumers without a filter.
+    /// How many are the direct consumers of mirrors and sources.
+    direct_count: usize,
+    /// Consumers without a filter, sorted like each of `lists`.
     unfiltered: Vec<u32>,
     /// Maps filter subjects to indexes into `lists`.
     filters: WildcardTrie,
@@ -43,6 +52,7 @@ impl Consumers {
             list: HashMap::with_hasher(seeded_state(seed)),
             names: BTreeMap::new(),
             next_number: 1,
+            direct_count: 0,
             unfiltered: Vec::new(),
             filters: WildcardTrie::new(seeded_state(seed)),
             lists: Vec::new(),
@@ -66,11 +76,17 @@ impl Consumers {
 
     /// Counts consumers, excluding the direct consumers of mirrors and sources.
     pub(crate) fn visible_count(&self) -> usize {
-        self.list.values().filter(|consumer| !consumer.config.direct).count()
+        self.list.len() - self.direct_count
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
         self.names.keys().map(String::as_str)
+    }
+
+    /// Iterates in name order over the consumers whose name sorts after `name`.
+    pub(crate) fn iter_after<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Consumer> + 'a {
+        let numbers = self.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, number)| number);
+        numbers.filter_map(|number| self.list.get(number)).map(|consumer| &**consumer)
     }
 
     pub(crate) fn get_mut(&mut self, number: u32) -> Option<&mut Consumer> {
@@ -91,19 +107,26 @@ impl Consumers {
         self.next_number = self.next_number.max(number + 1);
         self.names.insert(consumer.name.clone(), number);
         self.list.insert(number, Box::new(consumer));
-        self.index_filters(number);
+        self.index(number);
     }
 
     pub(crate) fn remove(&mut self, name: &str) -> Option<Box<Consumer>> {
         let number = self.names.remove(name)?;
-        self.unindex_filters(number);
+        self.unindex(number);
         self.refiltered.remove(&number);
-        self.list.remove(&number)
+        let removed = self.list.remove(&number);
+        if self.timers.len() > 2 * self.list.len() + STALE_TIMERS_MAX {
+            let list = &self.list;
+            self.timers.retain(|Reverse((due_ns, number))| {
+                list.get(number).is_some_and(|consumer| consumer.leader.scheduled_ns == *due_ns)
+            });
+        }
+        removed
     }
 
     /// Applies `change` to a consumer and reindexes its filters.
     pub(crate) fn update(&mut self, number: u32, change: impl FnOnce(&mut Consumer)) {
-        self.unindex_filters(number);
+        self.unindex(number);
         if let Some(consumer) = self.get_mut(number) {
             let before = consumer.config.clone();
             change(consumer);
@@ -111,14 +134,15 @@ impl Consumers {
                 self.refiltered.insert(number);
             }
         }
-        self.index_filters(number);
+        self.index(number);
         self.wake(number);
     }
 
-    fn index_filters(&mut self, number: u32) {
+    fn index(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
+        self.direct_count += usize::from(consumer.config.direct);
         if consumer.filter().is_all() {
-            self.unfiltered.push(number);
+            insert_sorted(&mut self.unfiltered, number);
         }
         for filter in consumer.filter().subjects() {
             let (lists, free) = (&mut self.lists, &mut self.free_lists);
@@ -129,18 +153,19 @@ impl Consumers {
                 })
             });
             if let Some(list) = self.lists.get_mut(list as usize) {
-                list.push(number);
+                insert_sorted(list, number);
             }
         }
     }
 
-    fn unindex_filters(&mut self, number: u32) {
+    fn unindex(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
-        self.unfiltered.retain(|&other| other != number);
+        self.direct_count -= usize::from(consumer.config.direct);
+        remove_sorted(&mut self.unfiltered, number);
         for filter in consumer.filter().subjects() {
             let at = self.filters.get_or_insert_with(filter, || u32::MAX);
             let Some(list) = self.lists.get_mut(at as usize) else { continue };
-            list.retain(|&other| other != number);
+            remove_sorted(list, number);
             if list.is_empty() {
                 self.filters.remove(filter);
                 self.free_lists.push(at);
@@ -245,12 +270,15 @@ impl Consumers {
 
     /// After a restart: finds the consumers with unacknowledged messages outside their filter.
     pub(crate) fn find_refiltered<B: BlockStorage>(&mut self, store: &Store<B>) {
-        let refiltered = self.list.values().filter(|consumer| {
-            let mut subjects =
-                consumer.position.unacknowledged().filter_map(|seq| store.subject(store.subject_of(seq)?));
-            subjects.any(|subject| !consumer.filter.matches(subject.name()))
-        });
+        let refiltered = self.list.values().filter(|consumer| is_refiltered(consumer, store));
         self.refiltered = refiltered.map(|consumer| consumer.number).collect();
+    }
+
+    /// Like `find_refiltered`, for one consumer whose position was replaced.
+    pub(crate) fn check_refiltered<B: BlockStorage>(&mut self, number: u32, store: &Store<B>) {
+        if self.list.get(&number).is_some_and(|consumer| is_refiltered(consumer, store)) {
+            self.refiltered.insert(number);
+        }
     }
 
     /// Appends what replicas must agree on, for a digest.
@@ -265,13 +293,13 @@ impl Consumers {
 
     /// Notifies matching consumers of a newly stored message.
     #[inline]
-    pub(crate) fn on_stored(&mut self, subject: &[u8], is_leader: bool) {
+    pub(crate) fn on_stored(&mut self, seq: u64, subject: &[u8], is_leader: bool) {
         if self.list.is_empty() {
             return;
         }
         let mut ready = std::mem::take(&mut self.ready);
         self.for_each_matching(subject, |consumer| {
-            consumer.on_stored();
+            consumer.on_stored(seq);
             if is_leader && !consumer.leader.queued {
                 consumer.leader.queued = true;
                 ready.push(consumer.number);
@@ -375,6 +403,11 @@ impl Consumers {
         self.iter_mut().for_each(|consumer| consumer.cancel_requests(status, account, out));
     }
 
+    /// Estimates the bytes that `save` writes.
+    pub(crate) fn checkpoint_bytes(&self) -> u64 {
+        self.list.len() as u64 * CHECKPOINT_BYTES_EACH
+    }
+
     pub(crate) fn save(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.next_number.to_le_bytes());
         out.extend_from_slice(&(self.list.len() as u32).to_le_bytes());
@@ -399,5 +432,20 @@ impl Consumers {
         }
         self.next_number = next_number;
         Some(())
+    }
+}
+
+fn is_refiltered<B: BlockStorage>(consumer: &Consumer, store: &Store<B>) -> bool {
+    let mut subjects = consumer.position.unacknowledged().filter_map(|seq| store.subject(store.subject_of(seq)?));
+    subjects.any(|subject| !consumer.filter.matches(subject.name()))
+}
+
+fn insert_sorted(numbers: &mut Vec<u32>, number: u32) {
+    numbers.insert(numbers.partition_point(|&other| other < number), number);
+}
+
+fn remove_sorted(numbers: &mut Vec<u32>, number: u32) {
+    if let Ok(at) = numbers.binary_search(&number) {
+        numbers.remove(at);
     }
 }

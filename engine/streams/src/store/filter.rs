@@ -1,5 +1,7 @@
 //! Subject filters for message lookups.
 
+use std::ops::Range;
+
 use natsfleet_core::subjects::subject;
 
 use super::subjects::SubjectId;
@@ -8,11 +10,21 @@ use super::subjects::SubjectId;
 const MATCH: u8 = 2;
 const NO_MATCH: u8 = 1;
 
+/// Up to this many filter subjects are tried one by one.
+pub(super) const FEW_SUBJECTS: usize = 8;
+
 /// A set of filter subjects, which may contain wildcards.
 #[derive(Debug, Clone, Default)]
 pub struct Filter {
+    /// Sorted token by token.
     subjects: Vec<Box<[u8]>>,
     literal: bool,
+    /// The length of the text before the first wildcard, if there is only one subject.
+    prefix_len: usize,
+    /// No message from this sequence on matches. Known only to a filter that is told of every new match.
+    unmatched_from: Option<u64>,
+    /// Sequences without a match. The message at the end did match.
+    gap: Range<u64>,
     /// Match results by subject ID, valid for `epoch`.
     cache: Vec<u8>,
     epoch: u64,
@@ -26,7 +38,31 @@ impl Filter {
             subjects.clear();
         }
         let literal = subjects.iter().all(|filter| !subject::has_wildcard(filter));
-        Self { subjects, literal, ..Self::default() }
+        subjects.sort_unstable_by(|one, other| subject::tokens(one).cmp(subject::tokens(other)));
+        let prefix_len = match subjects.as_slice() {
+            [only] => only.iter().take_while(|byte| !matches!(byte, b'*' | b'>')).count(),
+            _ => 0,
+        };
+        Self { subjects, literal, prefix_len, ..Self::default() }
+    }
+
+    /// Promises a call of `on_match_stored` for every matching message from `seq` on.
+    pub(crate) fn track_from(&mut self, seq: u64) {
+        self.unmatched_from = Some(seq);
+    }
+
+    /// Notes a new matching message, so that a reader at `reader_seq` need not search for it.
+    #[inline]
+    pub(crate) fn on_match_stored(&mut self, seq: u64, reader_seq: u64) {
+        if let Some(from) = self.unmatched_from.replace(seq + 1).filter(|&from| from <= reader_seq) {
+            self.gap = from..seq;
+        }
+    }
+
+    /// Returns the first sequence from `seq` on that was stored with a matching message, if it is known.
+    #[inline]
+    pub(super) fn known_match(&self, seq: u64) -> Option<u64> {
+        (self.gap.end > 0 && self.gap.start <= seq && seq <= self.gap.end).then_some(self.gap.end)
     }
 
     /// Returns whether the filter matches everything.
@@ -49,7 +85,19 @@ impl Filter {
     /// Returns whether a subject matches.
     #[inline]
     pub fn matches(&self, name: &[u8]) -> bool {
-        self.is_all() || self.subjects.iter().any(|filter| subject::matches(filter, name))
+        match self.subjects.as_slice() {
+            [] => true,
+            [only] => {
+                let (prefix, rest) = only.split_at(self.prefix_len);
+                match name.strip_prefix(prefix) {
+                    Some(_) if rest == b">" && prefix.ends_with(b".") => true,
+                    Some(_) => subject::matches(only, name),
+                    None => false,
+                }
+            }
+            few if few.len() <= FEW_SUBJECTS => few.iter().any(|filter| subject::matches(filter, name)),
+            many => any_matches(many, name),
+        }
     }
 
     /// Like `matches`, but cached by subject ID. `name` is called only on a cache miss.
@@ -80,5 +128,58 @@ impl Filter {
     /// Frees the match cache.
     pub(super) fn clear_cache(&mut self) {
         self.cache = Vec::new();
+    }
+}
+
+/// Matches `name` against sorted filters by narrowing them with a binary search for each token.
+fn any_matches(filters: &[Box<[u8]>], name: &[u8]) -> bool {
+    // Each group of filters shares the text before `offset`, which matches `name` before `name_offset`.
+    let mut groups = vec![(filters, 0, 0)];
+    while let Some((group, offset, name_offset)) = groups.pop() {
+        let Some(token) = token_at(name, name_offset) else {
+            if group.first().is_some_and(|filter| token_at(filter, offset).is_none()) {
+                return true;
+            }
+            continue;
+        };
+        if !with_token(group, offset, b">").is_empty() {
+            return true;
+        }
+        for wanted in [b"*".as_slice()].into_iter().chain((token != b"*").then_some(token)) {
+            let narrowed = with_token(group, offset, wanted);
+            if !narrowed.is_empty() {
+                groups.push((narrowed, offset + wanted.len() + 1, name_offset + token.len() + 1));
+            }
+        }
+    }
+    false
+}
+
+fn token_at(text: &[u8], offset: usize) -> Option<&[u8]> {
+    text.get(offset..)?.split(|&byte| byte == b'.').next()
+}
+
+fn with_token<'a>(group: &'a [Box<[u8]>], offset: usize, token: &[u8]) -> &'a [Box<[u8]>] {
+    let (_, rest) = group.split_at(group.partition_point(|filter| token_at(filter, offset) < Some(token)));
+    rest.split_at(rest.partition_point(|filter| token_at(filter, offset) == Some(token))).0
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn matches_like_a_search_of_every_subject(
+            filters in prop::collection::vec(r"(a|ab|a-|a>|\*)(\.(a|b|ab|\*)){0,3}(\.>)?", 1..30),
+            name in r"(a|ab|a-|a>|c|\*)(\.(a|b|ab|c|\*|>|)){0,4}",
+        ) {
+            for filters in [&filters[..1], &filters] {
+                let expected = filters.iter().any(|filter| subject::matches(filter.as_bytes(), name.as_bytes()));
+                prop_assert_eq!(Filter::new(filters.iter().map(String::as_bytes)).matches(name.as_bytes()), expected);
+            }
+        }
     }
 }

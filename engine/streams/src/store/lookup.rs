@@ -6,7 +6,7 @@
 use natsfleet_core::subjects::subject;
 
 use super::files::BlockStorage;
-use super::filter::Filter;
+use super::filter::{Filter, FEW_SUBJECTS};
 use super::segment::Segment;
 use super::subjects::{SubjectId, NONE};
 use super::Store;
@@ -33,14 +33,31 @@ impl<B: BlockStorage> Store<B> {
                 _ => self.next_from(seq),
             };
         }
+        let seq = match filter.known_match(seq) {
+            Some(known) if self.subject_of(known).is_some() => return Some(known),
+            Some(removed) => removed,
+            None => seq,
+        };
         if let Some(literals) = filter.literals() {
-            return literals.iter().filter_map(|name| self.seek(self.subjects.find(name)?, seq)).min();
+            // A scan of as many messages as there are literals costs no more than following each literal's links.
+            let nearby =
+                if literals.len() > FEW_SUBJECTS { self.search_nearby(filter, seq, literals.len()) } else { None };
+            return nearby
+                .or_else(|| literals.iter().filter_map(|name| self.seek(self.subjects.find(name)?, seq)).min());
         }
         let found = self.search(filter, seq);
         if found.is_none() {
             filter.clear_cache();
         }
         found
+    }
+
+    fn search_nearby(&self, filter: &Filter, seq: u64, messages_max: usize) -> Option<u64> {
+        let mut seqs = std::iter::successors(self.next_from(seq), |&at| self.next_from(at + 1)).take(messages_max);
+        seqs.find(|&at| {
+            let subject = self.subject_of(at).and_then(|id| self.subjects.get(id));
+            subject.is_some_and(|subject| filter.matches(subject.name()))
+        })
     }
 
     fn search(&self, filter: &mut Filter, seq: u64) -> Option<u64> {
@@ -151,9 +168,14 @@ impl<B: BlockStorage> Store<B> {
         if filter.is_all() {
             return if from_start { self.totals.messages } else { self.count_slots(seq, |_| true) };
         }
+        // Each literal that has messages on both sides of `seq` may need a scan of its own.
         if let Some(literals) = filter.literals() {
-            let ids = literals.iter().filter_map(|name| self.subjects.find(name));
-            return ids.map(|id| self.count_of(id, seq)).sum();
+            let ids = || literals.iter().filter_map(|name| self.subjects.find(name));
+            let is_split =
+                |id: &SubjectId| self.subjects.get(*id).is_some_and(|one| one.first < seq && seq <= one.last);
+            if literals.len() <= FEW_SUBJECTS || ids().filter(is_split).nth(FEW_SUBJECTS).is_none() {
+                return ids().map(|id| self.count_of(id, seq)).sum();
+            }
         }
         if from_start {
             let matching = self.subjects.iter().filter(|(_, subject)| filter.matches(subject.name()));

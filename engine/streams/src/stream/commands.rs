@@ -156,6 +156,7 @@ impl<B: BlockStorage> Stream<B> {
     pub(super) fn apply_command(&mut self, mut rest: Reader<'_>, out: &mut Effects) {
         let (Some(process_id), Some(request_id)) = (rest.u64(), rest.u64()) else { return };
         let Ok(command) = serde_json::from_slice(rest.0) else { return };
+        let is_awaited = process_id == self.env.setup().process_id;
         let (contents, ctx) = (&mut self.contents, &mut self.env.context(out));
         let response = match command {
             Command::Update(config) => Ok(self.update(*config, out)),
@@ -166,7 +167,7 @@ impl<B: BlockStorage> Stream<B> {
                 }
             }),
             Command::CreateConsumer(command) => command
-                .apply(contents, ctx)
+                .apply(is_awaited, contents, ctx)
                 .inspect(|info| self.dead_letters.configure_consumer(info, contents.consumers_mut())),
             Command::DeleteConsumer(command) => command.apply(contents, ctx),
             Command::Pause(command) => command.apply(contents, ctx),
@@ -178,7 +179,7 @@ impl<B: BlockStorage> Stream<B> {
             }
             Command::Unpin(_) | Command::EndPulls {} | Command::Follow(_) => return,
         };
-        if process_id == self.env.setup().process_id {
+        if is_awaited {
             out.responses.push((request_id, response.map(|response| response.to_string())));
         }
     }

@@ -29,12 +29,15 @@ impl CreateConsumer {
         }
     }
 
+    /// Returns the consumer's info if a response `is_awaited`, and otherwise only its name.
     pub(super) fn apply(
         self,
+        is_awaited: bool,
         contents: &mut Contents<impl BlockStorage>,
         ctx: &mut StreamContext<'_>,
     ) -> Result<Value, ApiError> {
         let Self { name, config, created } = self;
+        let unawaited = (!is_awaited).then(|| json!({"name": name}));
         let existing = contents
             .consumers_mut()
             .by_name(name.as_bytes())
@@ -54,7 +57,7 @@ impl CreateConsumer {
                 number
             }
         };
-        consumer_info(number, contents, ctx)
+        unawaited.map_or_else(|| consumer_info(number, contents, ctx), Ok)
     }
 }
 
@@ -176,7 +179,7 @@ impl SetState {
         let consumer = consumers.by_name(self.name.as_bytes()).ok_or_else(consumer_not_found)?;
         let (number, first) = (consumer.number, consumer.first_needed());
         consumers.update(number, |consumer| consumer.set_state(&self.state, store, now_ns, format));
-        consumers.find_refiltered(store);
+        consumers.check_refiltered(number, store);
         contents.release_from(first, ctx);
         Ok(json!({}))
     }

@@ -17,7 +17,15 @@ enum Query {
     Info(InfoRequest),
     Message(Box<GetRequest>),
     Consumer(ConsumerName),
-    Consumers(NoArgs),
+    Consumers {
+        #[serde(default)]
+        names: Option<Vec<String>>,
+    },
+    Definitions {
+        #[serde(default)]
+        after: String,
+        limit: usize,
+    },
     Names(NoArgs),
     States(NoArgs),
     #[serde(rename = "copies")]
@@ -45,7 +53,8 @@ impl<B: BlockStorage> Stream<B> {
     /// | `info` | `{deleted_details, subjects_filter, offset}` | `{config, state, total, offset, limit}` |
     /// | `message` | `{seq, last_by_subj, next_by_subj, start_time, no_hdr}` | `{"message": {..}}` |
     /// | `consumer` | `{name}` | consumer info |
-    /// | `consumers` | `{}` | `{"consumers": [consumer info]}` |
+    /// | `consumers` | `{names}`, or `{}` for all | `{"consumers": [consumer info]}` |
+    /// | `definitions` | `{after, limit}`: a page by name | `{"consumers": [{name, created, config, watch}]}` |
     /// | `states` | `{}` | `{"consumers": [{name, config, state}]}`, for a backup |
     /// | `names` | `{}` | `{"consumers": [names]}` |
     /// | `copies` | `{name}` | `{"copies": [{key, config, seq, identity, lag, active, error}]}`, for each origin |
@@ -77,8 +86,13 @@ impl<B: BlockStorage> Stream<B> {
                 let info = consumer.ok_or_else(|| ApiError::from(ErrorCode::ConsumerNotFound))?.info(&mut ctx);
                 self.dead_letters.outbox().extend_info(info)
             }
-            Query::Consumers(_) => {
-                let names: Vec<String> = self.contents.consumers().names().map(str::to_string).collect();
+            Query::Definitions { after, limit } => {
+                let page = self.contents.consumers().iter_after(&after).take(limit);
+                let page: Vec<_> = page.map(|consumer| consumer.definition(ctx.setup)).collect();
+                return Ok(format!(r#"{{"consumers":{}}}"#, serde_json::to_string(&page).unwrap_or_default()));
+            }
+            Query::Consumers { names } => {
+                let names = names.unwrap_or_else(|| self.contents.consumers().names().map(str::to_string).collect());
                 let (consumers, mut ctx) = self.contents.consumer_context(now_ns, ctx);
                 let infos = names.iter().filter_map(|name| Some(consumers.by_name(name.as_bytes())?.info(&mut ctx)));
                 json!({"consumers": infos.map(|info| self.dead_letters.outbox().extend_info(info)).collect::<Vec<_>>()})

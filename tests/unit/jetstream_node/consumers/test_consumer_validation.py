@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from services.jetstream_node.consumers.sourcing import adapt_config
-from services.jetstream_node.consumers.validation import check_workqueue_overlap, normalize_config, validate_update
+from services.jetstream_node.consumers.validation import normalize_config, validate_update
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
@@ -85,14 +85,6 @@ def test_sourcing_consumer_depends_on_retention() -> None:
         "sourcing": True,
         "metadata": {"_nats.req.level": "4"},
     }
-
-
-def test_workqueue_filters_must_not_overlap() -> None:
-    check_workqueue_overlap(make_config(filter_subject="s.a"), [make_config(filter_subject="s.b")])
-    with pytest.raises(ApiError, match="multiple non-filtered consumers"):
-        check_workqueue_overlap(make_config(), [make_config(filter_subject="s.b")])
-    with pytest.raises(ApiError, match="filtered consumer not unique"):
-        check_workqueue_overlap(make_config(filter_subject="s.*"), [make_config(filter_subject="s.b")])
 
 
 def test_deliver_subject_changes_only_when_unbound() -> None:

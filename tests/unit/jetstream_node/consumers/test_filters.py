@@ -4,8 +4,18 @@ from __future__ import annotations
 
 from itertools import combinations_with_replacement, permutations, product
 
+import pytest
+
+from services.jetstream_node.consumers.filter_tree import FilterTree
 from services.jetstream_node.consumers.filters import any_overlap, has_redundant_filter
+from services.jetstream_node.schema.errors import ApiError
 from services.shared.subjects.tokens import covers, is_valid_subject, overlap
+
+
+def make_tree(filters: list[str]) -> FilterTree:
+    tree = FilterTree()
+    tree.add(filters)
+    return tree
 
 
 def test_all_small_sets_match_pairwise_comparison() -> None:
@@ -15,6 +25,7 @@ def test_all_small_sets_match_pairwise_comparison() -> None:
         assert has_redundant_filter(filters) == any(covers(*pair) for pair in permutations(filters, 2)), filters
         expected = any(overlap(first, other) for other in rest)
         assert any_overlap([first], rest) == any_overlap(rest, [first]) == expected, filters
+        assert make_tree(rest).overlaps([first]) == make_tree([first]).overlaps(rest) == expected, filters
 
 
 def test_large_sets_are_compared() -> None:
@@ -23,3 +34,12 @@ def test_large_sets_are_compared() -> None:
     by_user = [f"*.u{number}.paid" for number in range(20_000)]
     assert not has_redundant_filter(by_region + by_user)
     assert not any_overlap(by_region, by_user)
+    assert not make_tree(by_region).overlaps(by_user)
+    assert not make_tree(by_user).overlaps(by_region)
+
+
+def test_thousands_of_wildcard_layouts_are_rejected() -> None:
+    layouts = [".".join((*tokens, str(number))) for number, tokens in enumerate(product("a*", repeat=13))]
+    assert not has_redundant_filter(layouts[::16])
+    with pytest.raises(ApiError, match="too complex"):
+        has_redundant_filter(layouts)

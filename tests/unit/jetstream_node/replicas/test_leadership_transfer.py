@@ -70,9 +70,7 @@ async def test_quick_reelection_restarts_serving(autojump_clock: MockClock) -> N
     stream = SimpleNamespace(consumers={}, config=assignment.config)
     machine: Any = SimpleNamespace(by_group={GROUP: assignment})
     registry: Any = SimpleNamespace(by_group={GROUP: (SimpleNamespace(limits=AccountJetStream()), stream)})
-    lifecycle: Any = SimpleNamespace(
-        serve=make_recorder("serve"), stop_serving=lambda *_, **__: calls.append("stop_serving")
-    )
+    lifecycle: Any = SimpleNamespace(serve=make_recorder("serve"), stop_serving=make_recorder("stop_serving"))
     store: Any = SimpleNamespace(open=make_recorder("open"))
     coordinator = SimpleNamespace(on_leadership_change=make_recorder("leadership_change"))
     reconciler = Reconciler(

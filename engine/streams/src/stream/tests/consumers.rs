@@ -657,3 +657,59 @@ fn delivery_during_filter_change_does_not_stay_pending_after_removal() {
     harness.fail_over_through_checkpoint(Format::V2);
     assert_eq!(harness.counts(), [1, 0, 0, 0]);
 }
+
+fn bodies(deliveries: &[Message]) -> Vec<&str> {
+    deliveries.iter().filter(|sent| sent.1.starts_with("$JS.ACK.")).map(|delivery| delivery.3.as_str()).collect()
+}
+
+#[test]
+fn remembered_match_follows_deletion_filter_change_and_reset() {
+    let mut harness = Harness::new(json!({}));
+    let all = r#"{"batch": 9, "no_wait": true}"#;
+    harness.consumer(json!({"filter_subject": "a.x.*"}));
+    for (subject, payload) in [("a.y.1", "1"), ("a.x.1", "2"), ("a.y.1", "3"), ("a.x.1", "4")] {
+        harness.publish(subject, payload);
+    }
+    harness.command(json!({"delete_message": {"seq": 2}})).unwrap();
+    assert_eq!(bodies(&harness.fetch(all)), ["4"]);
+    harness.publish("a.y.1", "5");
+    harness.publish("a.x.1", "6");
+    harness.command(json!({"reset": {"name": "c", "seq": 1}})).unwrap();
+    assert_eq!(bodies(&harness.fetch(all)), ["4", "6"]);
+    harness.publish("a.y.1", "7");
+    harness.publish("a.x.1", "8");
+    harness.consumer(json!({"filter_subject": "a.*.1"}));
+    assert_eq!(bodies(&harness.fetch(all)), ["7", "8"]);
+}
+
+/// Trying every filter for every message would take 900 million comparisons in each round.
+#[test]
+fn delivery_does_not_try_every_filter() {
+    const COUNT: usize = 30_000;
+    for suffix in ["x", "*"] {
+        let mut harness = Harness::new(json!({}));
+        for n in 0..COUNT {
+            harness.publish(&format!("a.{n}.x"), "m");
+        }
+        let filters: Vec<String> = (1..COUNT).map(|n| format!("a.{n}.{suffix}")).collect();
+        let info = harness.consumer(json!({"filter_subjects": filters, "ack_policy": "none"}));
+        assert_eq!(info["num_pending"], COUNT - 1);
+        harness.sent();
+        assert_eq!(bodies(&harness.fetch(&format!(r#"{{"batch": {COUNT}, "no_wait": true}}"#))).len(), COUNT - 1);
+    }
+}
+
+#[test]
+fn definitions_are_paged_and_direct_consumers_are_not_counted() {
+    let mut harness = Harness::new(json!({}));
+    for (name, direct) in [("b", false), ("c", true), ("a", false), ("c", true)] {
+        harness.command(json!({"create_consumer": {"name": name, "config": {"direct": direct}}})).unwrap();
+    }
+    let page = harness.query(json!({"definitions": {"after": "a", "limit": 1}}))["consumers"].take();
+    assert_eq!((page.as_array().unwrap().len(), &page[0]["name"], &page[0]["config"]), (1, &json!("b"), &json!({})));
+    for (name, count) in [("c", 2), ("a", 1)] {
+        assert_eq!(harness.state()["consumer_count"], 2);
+        harness.command(json!({"delete_consumer": {"name": name}})).unwrap();
+        assert_eq!(harness.state()["consumer_count"], count);
+    }
+}

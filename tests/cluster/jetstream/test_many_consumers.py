@@ -1,0 +1,40 @@
+"""A new leader takes over more consumers than it loads in one batch."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+from services.jetstream_node.replicas.batches import BATCH_SIZE
+from tests.kit.jetstream_clusters import jetstream_cluster
+
+NAMES = [f"C{number:04}" for number in range(2 * BATCH_SIZE)]
+
+
+async def test_new_leader_serves_every_consumer(tmp_path: Path) -> None:
+    async with jetstream_cluster(tmp_path) as cluster, cluster.client("n1") as js:
+        await js.create_stream("S", num_replicas=3, retention="workqueue", max_consumers=len(NAMES))
+        await cluster.transfer_leadership("S", to="n2", via="n1")
+        for name in NAMES:
+            config = {"durable_name": name, "ack_policy": "explicit", "filter_subject": f"S.{name}"}
+            body = json.dumps({"stream_name": "S", "config": config}).encode()
+            await js.send(f"$JS.API.CONSUMER.CREATE.S.{name}", body)
+        for _ in NAMES:
+            assert "error" not in (await js.client.expect_message(within_s=60)).json()
+        await cluster.transfer_leadership("S", to="n1", via="n1")
+
+        assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == NAMES
+        page = await js.api("CONSUMER.LIST.S", offset=len(NAMES) - 2)
+        assert [info["name"] for info in page["consumers"]] == NAMES[-2:]
+        for name in (NAMES[0], NAMES[BATCH_SIZE], NAMES[-1]):
+            await js.publish(f"S.{name}", name.encode())
+            await js.pull("S", name, {"batch": 1})
+            assert (await js.next_delivery()).payload == name.encode()
+
+        config = {"durable_name": "NEW", "ack_policy": "explicit", "filter_subject": f"S.{NAMES[-1]}"}
+        await js.expect_api_error("CONSUMER.CREATE.S.NEW", 10026, stream_name="S", config=config)
+        await js.api(f"CONSUMER.DELETE.S.{NAMES[0]}")
+        await js.expect_api_error("CONSUMER.CREATE.S.NEW", 10100, stream_name="S", config=config)
+        await js.api(f"CONSUMER.DELETE.S.{NAMES[-1]}")
+        await js.api("CONSUMER.CREATE.S.NEW", stream_name="S", config=config)
+        assert (await js.api("CONSUMER.NAMES.S"))["consumers"] == [*NAMES[1:-1], "NEW"]
