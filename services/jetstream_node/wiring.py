@@ -54,6 +54,7 @@ from services.jetstream_node.transport.interest import InterestWatches
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import Requester
 from services.jetstream_node.transport.router_link import RouterLink
+from services.jetstream_node.transport.wakeups import WakeupBatcher
 from services.shared.config.options.node import Options
 from services.shared.process.role_plan import Identity
 from services.shared.system.server_info import ServerInfo
@@ -111,6 +112,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     )
     registry, leaders = Registry(accounts), LeaderTracker(file.node_id)
     dead_letters = DeadLetterSubjects(publisher.subjects, system=publisher.system)
+    wakeups = WakeupBatcher(resources.engine)
     store = WorkerClient(
         worker,
         account_id_of=resources.numbers.number,
@@ -118,6 +120,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         payload_bytes_max=settings.max_payload,
         dead_letters=dead_letters,
         log=log,
+        defer=wakeups.defer,
         qualified_acks=options.feature_flags.js_ack_fc_v2,
     )
 
@@ -144,7 +147,12 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     interest = InterestWatches(store)
     source_links = SourceLinks(store, requester, meta.machine, domain=domain, log=log)
     lifecycle = StreamLifecycle(
-        store, domain=domain, source_links=source_links, dead_letters=dead_letters, advise=publisher.advise
+        store,
+        domain=domain,
+        source_links=source_links,
+        dead_letters=dead_letters,
+        advise=publisher.advise,
+        hold_output=wakeups.hold,
     )
     reconciler = Reconciler(meta.machine, registry, store, lifecycle=lifecycle, leaders=leaders, log=log, domain=domain)
     local = Announcement(

@@ -303,7 +303,7 @@ class Reconciler:
             self._update_direct_gets(group, replica)
             account, stream = self._registry.by_group.get(group, (None, None))
             consumers = list(stream.consumers.values()) if stream else []
-            self._lifecycle.stop_serving(group, deleted=assignment is None)
+            await self._lifecycle.stop_serving(group, deleted=assignment is None)
             if assignment is None:
                 with suppress(ApiError):  # leadership was lost, which has ended the pulls
                     await self._store.execute(group, commands.EndPulls())
@@ -328,7 +328,7 @@ class Reconciler:
             case Step.CONFIGURE:
                 await self._store.execute(group, commands.Update(engine_config(assignment.config)))
                 replica.version = assignment.version
-                self._lifecycle.reconfigure(group)
+                await self._lifecycle.reconfigure(group)
             case Step.SERVE:
                 account, stream = self._registry.by_group[group]
                 replica.lost_leadership = False

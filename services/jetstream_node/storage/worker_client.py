@@ -6,6 +6,7 @@ import itertools
 import json
 import random
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar, assert_never
 
 import msgspec
@@ -85,7 +86,7 @@ class _Waiter:
 
 
 class WorkerClient:
-    """Implements `StreamStore` on top of the stream worker."""
+    """Implements `StreamStore` on top of the stream worker. `defer` submits the commands of one turn together."""
 
     def __init__(
         self,
@@ -96,10 +97,12 @@ class WorkerClient:
         payload_bytes_max: int,
         dead_letters: DeadLetterSubjects,
         log: Logger,
+        defer: Callable[[Callable[[], None]], None],
         qualified_acks: bool = False,
     ) -> None:
         self._qualified_acks = qualified_acks
         self._worker = worker
+        self._defer = defer
         self._account_id_of = account_id_of
         self._domain = domain
         self._payload_bytes_max = payload_bytes_max
@@ -212,7 +215,9 @@ class WorkerClient:
 
     async def execute(self, group: int, command: Command[T]) -> T:
         text = json.dumps(to_json(command))
-        response = await self._request(lambda request_id: self._worker.command(group, text, request_id))
+        response = await self._request(
+            lambda request_id: self._defer(partial(self._worker.command, group, text, request_id))
+        )
         return from_json(response, command.result_type())
 
     async def query(self, group: int, query: Query[T]) -> T:

@@ -75,22 +75,15 @@ class Capacity:
             if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
                 raise ApiError(code)
 
-    def check_consumer(self, account: Account, stream: Stream, name: str) -> None:
-        """Raise ApiError if the stream has reached its consumer limit."""
+    def check_consumer(self, account: Account, stream: Stream, counted: int) -> None:
+        """Raise ApiError if the stream has reached its consumer limit with `counted` consumers."""
         stream_limit = stream.config.max_consumers
         account_limit = _require_limits(account, stream.config).max_consumers
         max_consumers = min(
             (limit for limit in (stream_limit, account_limit) if limit > 0),
             default=max(self._settings.options.limits.default_max_consumers, 0),
         )
-        if not max_consumers or len(stream.consumers) + len(stream.pending_consumers) < max_consumers:
-            return
-        # The consumers of mirrors and sources do not count. Scan only near the limit, as there may be thousands of
-        # consumers.
-        if (
-            sum(not (config.direct or config.sourcing) for config in stream.other_consumer_configs(name))
-            >= max_consumers
-        ):
+        if 0 < max_consumers <= counted:
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
 
 

@@ -32,15 +32,13 @@ class Consumer:
 class Stream:
     """A stream's assignment and, on its leader, its consumers.
 
-    `pending_consumers` are still being created. They count toward limits and conflict checks. `reported_bytes` is
-    the size that a leader on another node last reported, if the account has storage limits.
+    `reported_bytes` is the size that a leader on another node last reported, if the account has storage limits.
     """
 
-    __slots__ = ("assignment", "consumers", "pending_consumers", "reported_bytes")
+    __slots__ = ("assignment", "consumers", "reported_bytes")
 
     def __init__(self, assignment: StreamAssignment) -> None:
         self.consumers: dict[str, Consumer] = {}
-        self.pending_consumers: dict[str, ConsumerConfig] = {}
         self.assignment = assignment
         self.reported_bytes = 0
 
@@ -53,11 +51,6 @@ class Stream:
     def name(self) -> str:
         """The stream name, which is immutable."""
         return self.config.name
-
-    def other_consumer_configs(self, name: str) -> Iterable[ConsumerConfig]:
-        """Yield the configuration of every consumer except `name`, including pending ones."""
-        yield from (consumer.config for consumer in self.consumers.values() if consumer.name != name)
-        yield from (config for other, config in self.pending_consumers.items() if other not in (name, *self.consumers))
 
     @property
     def group(self) -> int:

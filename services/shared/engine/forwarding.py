@@ -159,6 +159,10 @@ class ForwardingEngine(EngineControl):
         """A descriptor that is readable while events are pending."""
         return self._engine.events_fd()
 
+    def hold_commands(self, hold: bool) -> None:
+        """While `hold` is set, queue commands in order without waking the forwarding thread. Queries still wake it."""
+        self._engine.hold_commands(hold)
+
     def adopt(
         self,
         fd: int,

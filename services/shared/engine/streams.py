@@ -135,8 +135,8 @@ class StreamWorker:
     ) -> None:
         """Open a stream, or create it with the JSON `config`.
 
-        `initial_voters` are the members at group creation and `nodes` the current ones. The response lists the
-        checkpointed consumers, and a `RoleChanged` event follows. Only the leader accepts messages and commands.
+        `initial_voters` are the members at group creation and `nodes` the current ones. A `RoleChanged`
+        event follows the response. Only the leader accepts messages and commands.
         """
         self._streams.open_stream(
             {name: getattr(identity, name) for name in _IDENTITY_FIELDS}, config, initial_voters, nodes, request_id

@@ -120,7 +120,9 @@ impl<B: BlockStorage> Stream<B> {
 
     /// Estimates the bytes that a checkpoint writes, for weighing it against log growth.
     pub fn checkpoint_bytes(&self) -> u64 {
-        self.contents.store().checkpoint_bytes() + self.dead_letters.outbox().copied_bytes()
+        self.contents.store().checkpoint_bytes()
+            + self.contents.consumers().checkpoint_bytes()
+            + self.dead_letters.outbox().copied_bytes()
     }
 
     /// The order of the sections is part of the checkpoint format.

@@ -94,7 +94,7 @@ impl StreamWorker {
         }
     }
 
-    /// Opens or creates a stream. The response lists its checkpointed consumers, and a role event follows.
+    /// Opens or creates a stream. A role event follows the response.
     fn open_stream(&mut self, setup: StreamSetup, config: &str, placement: &Placement, request_id: u64) {
         let group = setup.group;
         if !self.replicas.contains(group) {
@@ -108,7 +108,7 @@ impl StreamWorker {
                 );
             }
         }
-        self.replicas.query(group, r#"{"consumers":{}}"#, request_id);
+        self.replicas.query(group, r#"{"consumers":{"names":[]}}"#, request_id);
         match self.replicas.get(group).is_some_and(|replica| replica.is_in_memory()) {
             true => self.handle_role_change(group, Role::Leader),
             false => self.raft.role(group).into_iter().for_each(|role| self.handle_role_change(group, role)),
