@@ -7,17 +7,28 @@ use std::collections::{BTreeSet, HashMap};
 
 use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::stream::{ApiError, Storage};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 use crate::exchange::commands::StorageLimits;
+use crate::replicas::led_usage::LedUsage;
 
 const REPLICAS_MAX: usize = 5;
 
 /// Stored message bytes by storage type.
-#[derive(Debug, Clone, Copy, Default)]
-struct Usage {
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub(crate) struct Usage {
     memory: u64,
     file: u64,
+}
+
+impl Usage {
+    fn add(&mut self, storage: Storage, bytes: i64) {
+        let used = match storage {
+            Storage::Memory => &mut self.memory,
+            Storage::File => &mut self.file,
+        };
+        *used = used.saturating_add_signed(bytes);
+    }
 }
 
 /// Limits and the usage counted against them.
@@ -28,15 +39,8 @@ struct Quota {
 }
 
 impl Quota {
-    fn used(&mut self, storage: Storage) -> &mut u64 {
-        match storage {
-            Storage::Memory => &mut self.usage.memory,
-            Storage::File => &mut self.usage.file,
-        }
-    }
-
     fn add(&mut self, storage: Storage, bytes: i64) {
-        *self.used(storage) = self.used(storage).saturating_add_signed(bytes);
+        self.usage.add(storage, bytes);
     }
 
     fn is_exceeded_by(&self, storage: Storage, extra_bytes: u64) -> bool {
@@ -55,6 +59,8 @@ pub(crate) struct StreamUsage {
     pub replicas: i64,
     pub storage: Storage,
     pub bytes: u64,
+    #[serde(default)]
+    pub consumers: u64,
 }
 
 /// An account's quota, which counts every replica, and one for its streams of each replica count, which counts one.
@@ -64,6 +70,8 @@ struct AccountQuota {
     tiers: [Quota; REPLICAS_MAX],
     /// The streams that this node leads.
     led: BTreeSet<u32>,
+    /// The bytes in the replicas on this node.
+    local: Usage,
 }
 
 impl AccountQuota {
@@ -88,6 +96,7 @@ pub(crate) struct Quotas {
     remote: HashMap<u32, StreamUsage>,
     /// Streams of limited accounts whose size or leadership changed since `take_changes`.
     changed: BTreeSet<u32>,
+    led_usage: LedUsage,
 }
 
 impl Quotas {
@@ -124,7 +133,10 @@ impl Quotas {
             };
             self.server.add(usage.storage, sign * usage.bytes as i64);
             self.charge(Some(usage), sign);
-            if let Some(account) = self.accounts.get_mut(&usage.account).filter(|_| is_leader) {
+            let Some(account) = self.accounts.get_mut(&usage.account) else { continue };
+            account.local.add(usage.storage, sign * usage.bytes as i64);
+            if is_leader {
+                self.led_usage.record(group, usage, sign);
                 if account.is_limited() {
                     self.changed.insert(group);
                 }
@@ -148,12 +160,22 @@ impl Quotas {
     }
 
     fn charge(&mut self, usage: Option<StreamUsage>, sign: i64) {
-        let Some(StreamUsage { account, replicas, storage, bytes }) = usage else { return };
+        let Some(StreamUsage { account, replicas, storage, bytes, .. }) = usage else { return };
         let account = self.accounts.entry(account).or_default();
         account.total.add(storage, (sign * replicas.max(1)).saturating_mul(bytes as i64));
         if let Some(tier) = account.tiers.get_mut(tier_index(replicas)) {
             tier.add(storage, sign * bytes as i64);
         }
+    }
+
+    pub(crate) fn led_usage(&self) -> &LedUsage {
+        &self.led_usage
+    }
+
+    /// Returns the bytes in this node's replicas, for the accounts that have any.
+    pub(crate) fn local_usage(&self) -> impl Iterator<Item = (u32, Usage)> + '_ {
+        let accounts = self.accounts.iter().map(|(account, quota)| (*account, quota.local));
+        accounts.filter(|(_, usage)| *usage != Usage::default())
     }
 
     pub(crate) fn has_changes(&self) -> bool {
@@ -200,7 +222,7 @@ mod tests {
         for (account, bytes) in [(1, 90), (1, 60), (2, 30)] {
             quotas.record_usage(
                 account,
-                Some(StreamUsage { account, replicas: 1, storage: Storage::File, bytes }),
+                Some(StreamUsage { account, replicas: 1, storage: Storage::File, bytes, consumers: 0 }),
                 true,
             );
         }
@@ -217,7 +239,7 @@ mod tests {
     }
 
     fn usage(replicas: i64, bytes: u64) -> Option<StreamUsage> {
-        Some(StreamUsage { account: 1, replicas, storage: Storage::File, bytes })
+        Some(StreamUsage { account: 1, replicas, storage: Storage::File, bytes, consumers: 0 })
     }
 
     fn free_bytes(quotas: &Quotas, replicas: i64) -> Option<u64> {

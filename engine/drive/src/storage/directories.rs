@@ -103,6 +103,27 @@ impl StreamDirs {
         BlockFiles::open(current, self.keys.clone(), &self.open)
     }
 
+    /// Opens the directory of a stream that is not open. If there is none, the stream's first write creates it. Call
+    /// `sync` once before.
+    pub(crate) fn open_lazily(&self, group: u32) -> io::Result<BlockFiles> {
+        let current = self.path(group);
+        if self.former(group).try_exists()? || self.incoming(group).try_exists()? {
+            self.open(group)
+        } else if current.try_exists()? {
+            BlockFiles::attach(current, self.keys.clone(), &self.open)
+        } else {
+            Ok(BlockFiles::open_missing(current, self.keys.clone(), &self.open))
+        }
+    }
+
+    /// Makes the creation and removal of directories durable.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        match sync_directory(&self.streams) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            synced => synced,
+        }
+    }
+
     /// Creates an empty staging directory.
     pub(crate) fn begin_snapshot(&self, group: u32) -> io::Result<BlockFiles> {
         remove(&self.incoming(group))?;
@@ -128,13 +149,16 @@ impl StreamDirs {
     /// Discards the snapshot and restores the old files.
     pub(crate) fn rollback_replace(&self, group: u32) -> io::Result<()> {
         remove(&self.path(group))?;
-        fs::rename(self.former(group), self.path(group))?;
+        if self.former(group).try_exists()? {
+            fs::rename(self.former(group), self.path(group))?;
+        }
         sync_directory(&self.streams)
     }
 
     /// Moves a stream's files to quarantine, writes the reason next to them and returns the new path.
     pub(crate) fn quarantine(&self, group: u32, reason: &str) -> io::Result<PathBuf> {
         create_directory(&self.quarantine)?;
+        create_directory(&self.path(group))?;
         let free = |number: &u32| !self.quarantine.join(format!("{group}-{number}")).exists();
         let number = (1..).find(free).unwrap_or_default();
         let target = self.quarantine.join(format!("{group}-{number}"));
@@ -145,15 +169,14 @@ impl StreamDirs {
         Ok(target)
     }
 
-    /// Removes all directories of a deleted stream.
-    pub(crate) fn discard(&self, group: u32) -> io::Result<()> {
-        remove(&self.incoming(group))?;
-        remove(&self.former(group))?;
-        remove(&self.path(group))?;
-        match self.streams.exists() {
-            true => sync_directory(&self.streams),
-            false => Ok(()),
+    /// Removes all directories of a deleted stream. Returns true if it had any, and so needs a `sync`.
+    pub(crate) fn discard(&self, group: u32) -> io::Result<bool> {
+        let mut existed = false;
+        for directory in [self.incoming(group), self.former(group), self.path(group)] {
+            existed |= directory.try_exists()?;
+            remove(&directory)?;
         }
+        Ok(existed)
     }
 }
 
@@ -194,8 +217,20 @@ mod tests {
         dirs.commit_replace(7).unwrap();
         assert_eq!(state(&dirs.open(7).unwrap()), 5);
         assert_eq!(dirs.groups().unwrap(), [7]);
-        dirs.discard(7).unwrap();
+        assert!(dirs.discard(7).unwrap());
         assert!(dirs.groups().unwrap().is_empty());
+    }
+
+    #[test]
+    fn first_write_creates_the_directory_with_the_initial_state() {
+        let (_temp, dirs) = setup("lazy");
+        let mut files = dirs.open_lazily(8).unwrap();
+        files.replace(FileName::State(0), b"empty").unwrap();
+        assert!(!dirs.path(8).exists() && !dirs.discard(8).unwrap());
+        files.write(FileName::Block(1), 0, b"block").unwrap();
+        drop(files);
+        assert_eq!(fs::read(dirs.path(8).join("state.0")).unwrap(), b"empty");
+        assert_eq!(state(&dirs.open_lazily(8).unwrap()), 10);
     }
 
     #[test]

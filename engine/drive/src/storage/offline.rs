@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{MultiRaft, Notice, RaftConfig};
@@ -150,7 +151,12 @@ impl OfflineStore {
     /// Opens the stream in a directory, and replays the WAL entries of `group` if one is given.
     pub fn open_stream(&mut self, directory: PathBuf, group: Option<u32>) -> io::Result<()> {
         self.stream = None;
-        let files = Overlay { disk: BlockFiles::read_only(directory, self.keys.clone()), new: MemoryBlocks::default() };
+        let has_whole_log = group.and_then(|group| self.raft.status(group, 0)).is_some_and(|view| view.compacted == 0);
+        let disk = match has_whole_log && !directory.try_exists()? {
+            true => BlockFiles::open_missing(directory, self.keys.clone(), &Arc::default()),
+            false => BlockFiles::read_only(directory, self.keys.clone()),
+        };
+        let files = Overlay { disk, new: MemoryBlocks::default() };
         let (mut stream, report) =
             Stream::open(StreamSetup::default(), StreamConfig::default(), files).map_err(io::Error::other)?;
         self.findings.extend(report.warnings);

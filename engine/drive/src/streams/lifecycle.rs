@@ -1,8 +1,10 @@
 //! Stream lifecycle: opening, joining the Raft group, rebuilding and removal.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use natsfleet_streams::formats::Format;
 use natsfleet_streams::store::{MemoryBlocks, StorageError};
 use natsfleet_streams::stream::{Effects, OpenError, Storage, Stream, StreamConfig, StreamSetup};
 use serde_json::json;
@@ -15,9 +17,11 @@ use crate::replicas::replica::Replica;
 use crate::replicas::table::Replicas;
 use crate::replication::snapshot_transfer;
 use crate::replication::snapshot_transfer::SnapshotTransfers;
-use crate::storage::block_files::StreamFiles;
+use crate::storage::block_files::{BlockFiles, StreamFiles};
 use crate::storage::directories::StreamDirs;
 use crate::storage::wal::Raft;
+
+const FINAL_CHECKPOINTS_MAX: usize = 64;
 
 /// Keeps each stream's files, Raft group and table entry consistent while the stream is created, replaced or removed.
 pub(super) struct Lifecycle {
@@ -28,6 +32,8 @@ pub(super) struct Lifecycle {
     diverged: BTreeSet<u32>,
     /// Group and request IDs of removed streams whose files are not yet deleted.
     removed: Vec<(u32, u64)>,
+    /// The directories that an earlier process left are known to be durable.
+    are_dirs_synced: bool,
     clock: Clock,
     events: Arc<EventQueue>,
 }
@@ -44,9 +50,20 @@ fn consolidate(raft: &mut Raft, stream: &mut Stream<StreamFiles>) -> Result<(), 
     stream.checkpoint().map(drop)
 }
 
+/// Returns the streams to checkpoint at shutdown: the largest, and those in format 1, which a release that skips some
+/// WAL entries may open next. Replaying the WAL for the others is faster than several fsyncs for each of thousands.
+pub(super) fn final_checkpoints(replicas: &Replicas) -> Vec<u32> {
+    let mut changed: Vec<_> = replicas.iter().filter(|(_, replica)| replica.needs_checkpoint()).collect();
+    changed.sort_unstable_by_key(|(group, replica)| (Reverse(replica.stream().bytes()), *group));
+    let ranked = changed.into_iter().enumerate();
+    let due =
+        ranked.filter(|(rank, (_, replica))| *rank < FINAL_CHECKPOINTS_MAX || replica.stream().format() == Format::V1);
+    due.map(|(_, (group, _))| group).collect()
+}
+
 impl Lifecycle {
     pub(super) fn new(dirs: StreamDirs, recovered: BTreeSet<u32>, clock: Clock, events: Arc<EventQueue>) -> Self {
-        Self { dirs, recovered, diverged: BTreeSet::new(), removed: Vec::new(), clock, events }
+        Self { dirs, recovered, diverged: BTreeSet::new(), removed: Vec::new(), are_dirs_synced: false, clock, events }
     }
 
     /// Returns true once every stream in the WAL has been opened or removed.
@@ -89,7 +106,12 @@ impl Lifecycle {
             replicas.insert(group, Replica::in_memory(stream));
             return Ok(());
         }
-        let (stream, applied) = match self.open_files(setup.clone(), config.clone()) {
+        if !self.are_dirs_synced {
+            self.dirs.sync().map_err(unavailable)?;
+            self.are_dirs_synced = true;
+        }
+        let files = self.dirs.open_lazily(group).map_err(unavailable)?;
+        let (stream, applied) = match self.open_stream(setup.clone(), config.clone(), files) {
             Err(OpenError::Corrupt(damage)) if has_peers => {
                 self.quarantine_files(group, &damage)?;
                 self.open_files(setup, config)?
@@ -127,6 +149,15 @@ impl Lifecycle {
         config: StreamConfig,
     ) -> Result<(Stream<StreamFiles>, u64), OpenError> {
         let files = self.dirs.open(setup.group).map_err(unavailable)?;
+        self.open_stream(setup, config, files)
+    }
+
+    fn open_stream(
+        &mut self,
+        setup: StreamSetup,
+        config: StreamConfig,
+        files: BlockFiles,
+    ) -> Result<(Stream<StreamFiles>, u64), OpenError> {
         let name = setup.name.clone();
         let (stream, report) = Stream::open(setup, config, StreamFiles::Disk(files))?;
         self.events
@@ -247,10 +278,15 @@ impl Lifecycle {
         if self.removed.is_empty() || raft.fault().is_some() {
             return;
         }
-        for (group, request_id) in std::mem::take(&mut self.removed) {
-            if let Err(error) = self.dirs.discard(group) {
-                self.events.warn(format!("files of a deleted stream could not be removed: {error}"));
-            }
+        let removed = std::mem::take(&mut self.removed);
+        let mut results: Vec<_> = removed.iter().map(|(group, _)| self.dirs.discard(*group)).collect();
+        if results.iter().any(|result| matches!(result, Ok(true))) {
+            results.push(self.dirs.sync().map(|()| false));
+        }
+        for error in results.into_iter().filter_map(Result::err) {
+            self.events.warn(format!("files of a deleted stream could not be removed: {error}"));
+        }
+        for (_, request_id) in removed {
             self.events.respond(request_id, Ok("{}".into()));
         }
     }

@@ -13,6 +13,9 @@ impl<B: BlockStorage> Stream<B> {
     pub fn apply(&mut self, index: u64, data: &[u8], out: &mut Effects) {
         self.log.begin_entry(index);
         let Some((format, (time_ns, records))) = entry::format_of(data).zip(entry::decode(data)) else { return };
+        if self.env.time_ns() == i64::MIN {
+            self.adopt_first_seq(data);
+        }
         if self.env.format() == Format::V1 && format >= Format::V2 {
             self.contents.begin_format2();
         }

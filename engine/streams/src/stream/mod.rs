@@ -19,10 +19,12 @@ mod consumer_commands;
 mod digest;
 mod dispatch;
 mod environment;
+mod initial_config;
 mod leader;
 mod log_progress;
 mod publishing;
 mod queries;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod tracing;
