@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final
 
-import trio
 from msgspec.structs import replace
 
+from services.jetstream_node.api.assignment_lock import AssignmentLock
 from services.jetstream_node.cluster.leaders import LeaderTracker
 from services.jetstream_node.cluster.peer_selector import PeerSelector
 from services.jetstream_node.meta import entries
@@ -49,26 +49,67 @@ class StreamAssigner:
         self._registry = registry
         self._leaders = leaders
         self._advise = advise
-        self.lock: Final = trio.Lock()
+        self.lock: Final = AssignmentLock()
 
     async def create(
         self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0, reply: bytes = b""
     ) -> Stream:
         """Create a stream for the client that waits on `reply`. It becomes available once its peers elect a leader."""
+        if self._can_upgrade_format():
+            await self._meta.commit(entries.Barrier(store_format=self._selector.common_format()))
+        self._check_new(account, config)
+        if self._has_new_epoch():
+            await self._meta.commit(entries.Barrier(epoch=epoch(self._leaders.term(META))))
+        entry = self.plan_create(account, config, created=created, restoring=restoring, reply=reply)
+        return await self.commit_create(account, entry)
+
+    def _can_upgrade_format(self) -> bool:
+        """A deployment without data has nothing to roll back to, so it starts with the newest format."""
         machine = self._meta.machine
-        # A deployment without data has nothing to roll back to, so it starts with the newest format.
-        if not machine.has_held_streams and (newest := self._selector.common_format()) > machine.store_format:
-            await self._meta.commit(entries.Barrier(store_format=newest))
-        check_stream_format(machine, config)
+        return not machine.has_held_streams and self._selector.common_format() > machine.store_format
+
+    def _has_new_epoch(self) -> bool:
+        return epoch(self._leaders.term(META)) > self._meta.machine.epoch
+
+    def _check_new(self, account: Account, config: StreamConfig) -> None:
+        check_stream_format(self._meta.machine, config)
         check_origins(config, account.streams)
-        if (current := epoch(self._leaders.term(META))) > self._meta.machine.epoch:
-            await self._meta.commit(entries.Barrier(epoch=current))
+
+    @property
+    def needs_barrier(self) -> bool:
+        """Whether the next stream must go through `create`, which commits other entries first."""
+        return self._can_upgrade_format() or self._has_new_epoch()
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether any stream is proposed but not committed."""
+        return self._registry.pending_count > 0
+
+    def plan_create(
+        self, account: Account, config: StreamConfig, *, created: str, restoring: int = 0, reply: bytes = b""
+    ) -> entries.CreateStream:
+        """Place a new stream. Pass the result to `commit_create` without waiting in between."""
+        self._check_new(account, config)
+        if config.name in account.pending:
+            raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
         peers = self._selector.place_new(config, reply=reply)
         voters = tuple(map(self._selector.raft_peer, peers))
-        entry = entries.CreateStream(account.name, config, created, peers, voters, restoring)
-        if await self._meta.commit(entry) is None:
+        return entries.CreateStream(account.name, config, created, peers, voters, restoring)
+
+    async def commit_create(self, account: Account, entry: entries.CreateStream) -> Stream:
+        """Commit a new stream. Until then it is pending, so that the validation of others can go ahead."""
+        self._record_pending(account, entry, 1)
+        try:
+            change = await self._meta.commit(entry)
+        finally:
+            self._record_pending(account, entry, -1)
+        if change is None:
             raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
-        return account.streams[config.name]
+        return account.streams[entry.config.name]
+
+    def _record_pending(self, account: Account, entry: entries.CreateStream, sign: int) -> None:
+        self._registry.record_pending(account, entry.config, sign)
+        self._selector.pending.record(entry.config, entry.peers, sign)
 
     async def finish_create(self, account: Account, stream: Stream, *, now: str, versions: bool) -> JsonObject:
         """Wait until a new stream is available and return its info. Delete the stream if it cannot be opened."""

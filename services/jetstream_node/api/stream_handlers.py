@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Final
-
-import trio
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from services.jetstream_node.api import bodies
 from services.jetstream_node.api.account_usage import build_tiers, build_totals
+from services.jetstream_node.api.assignment_lock import AssignmentLock, Mode
 from services.jetstream_node.api.assignments import StreamAssigner
+from services.jetstream_node.api.handlers import BatchHandler, SyncHandler
 from services.jetstream_node.api.request import LIST_PAGE, NAMES_PAGE, Request, paginate
+from services.jetstream_node.api.usage_collector import UsageCollector
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.rpc.peer_rpc import PeerRpc
@@ -24,9 +26,9 @@ from services.jetstream_node.storage import commands, queries
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import validation
 from services.jetstream_node.streams.capacity import Capacity
-from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
+from services.jetstream_node.streams.sources import list_sources
 from services.shared.wire.jetstream_errors import ErrorCode
 
 _MUTUALLY_EXCLUSIVE: Final = (
@@ -35,6 +37,16 @@ _MUTUALLY_EXCLUSIVE: Final = (
     {"start_time", "last_by_subj"},
     {"last_by_subj", "next_by_subj"},
 )
+
+
+class _ValidCreate(NamedTuple):
+    config: StreamConfig
+    existing: Stream | None
+
+
+class _Creation(NamedTuple):
+    stream: Stream
+    is_new: bool
 
 
 class StreamHandlers:
@@ -55,18 +67,21 @@ class StreamHandlers:
         self._info_builder = info_builder
         self._capacity = capacity
         self._settings = settings
-        self._account_locks: defaultdict[int, trio.Lock] = defaultdict(trio.Lock)
+        self._account_locks: defaultdict[int, AssignmentLock] = defaultdict(AssignmentLock)
         """Taken before the assigner's lock, so that accounts take turns however many requests each has queued."""
+        self._usage = UsageCollector(store, rpc)
+        self.account_info: Final = BatchHandler(self._prepare_account_info)
 
-    async def account_info(self, request: Request) -> JsonObject:
-        """Return an account's JetStream usage and limits."""
-        account = request.account
-        usage = await self._rpc.call_leaders([stream.group for stream in account.streams.values()], messages.GetUsage())
-        return {
-            **build_totals(account, usage),
-            **({"domain": self._settings.domain} if self._settings.domain else {}),
+    async def _prepare_account_info(self, requests: Sequence[Request]) -> SyncHandler:
+        """Collect an account's JetStream usage and limits."""
+        account = requests[0].account
+        usage = await self._usage.collect(account)
+        totals = build_totals(account, usage) | ({"domain": self._settings.domain} if self._settings.domain else {})
+        tiers = build_tiers(account, usage)
+        return lambda request: {
+            **totals,
             "api": {"level": API_LEVEL, "total": account.requests, "errors": account.errors},
-            **build_tiers(account, usage),
+            **tiers,
         }
 
     # Streams.
@@ -76,27 +91,55 @@ class StreamHandlers:
         params = decode(request.body, bodies.StreamConfigRequest, strict=self._settings.options.strict)
         validation.check_name(params, request.args[0])
         validation.check_creatable(params)
-        account, standalone = request.account, self._settings.standalone
-        async with self._account_locks[account.number], self._assigner.lock:
-            existing = account.streams.get(params.name)
-            # A standalone nats-server checks limits first, and storage limits only if the request names a type.
-            if standalone and decode(request.body, bodies.GivenStorage, strict=False).storage:
-                self._capacity.check_stream(account, params, replacing=existing)
-            elif standalone:
-                self._capacity.check_counts(account, params, replacing=existing)
-            config = self._normalize(account, params)
-            validation.check_replicas(config, standalone=standalone)
-            if existing is not None and existing.config != config:
-                raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
-            if existing is None:
-                request.read_scope.check_stream(config, account.streams)
-                self._check_new_stream(account, config)
-                stream = await self._assigner.create(account, config, created=request.now, reply=request.reply)
-        if existing is not None:
-            info = await self._assigner.fetch_info(existing, now=request.now, versions=True)
+        account = request.account
+        # The validity of a mirror or source depends on other streams in ways that pending ones do not show.
+        outcome = None if list_sources(params) else await self._create_concurrently(request, params)
+        if outcome is None:
+            async with self._account_locks[account.number], self._assigner.lock:
+                config, existing = self._validate_create(request, params)
+                stream = existing or await self._assigner.create(
+                    account, config, created=request.now, reply=request.reply
+                )
+                outcome = _Creation(stream, is_new=existing is None)
+        if outcome.is_new:
+            info = await self._assigner.finish_create(account, outcome.stream, now=request.now, versions=True)
         else:
-            info = await self._assigner.finish_create(account, stream, now=request.now, versions=True)
-        return info | ({"did_create": True} if standalone or existing is None else {})
+            info = await self._assigner.fetch_info(outcome.stream, now=request.now, versions=True)
+        return info | ({"did_create": True} if self._settings.standalone or outcome.is_new else {})
+
+    async def _create_concurrently(self, request: Request, params: bodies.StreamConfigRequest) -> _Creation | None:
+        """Create a stream without waiting for other creations. Return None if the request needs the lock to itself."""
+        account, assigner = request.account, self._assigner
+        async with self._account_locks[account.number].hold(Mode.CREATE), assigner.lock.hold(Mode.CREATE):
+            if assigner.needs_barrier:
+                return None
+            try:
+                config, existing = self._validate_create(request, params)
+                if existing is not None:
+                    return _Creation(existing, is_new=False)
+                entry = assigner.plan_create(account, config, created=request.now, reply=request.reply)
+            except ApiError:
+                if assigner.has_pending:
+                    return None  # the cause may be a pending stream, which can still fail
+                raise
+            return _Creation(await assigner.commit_create(account, entry), is_new=True)
+
+    def _validate_create(self, request: Request, params: bodies.StreamConfigRequest) -> _ValidCreate:
+        account, standalone = request.account, self._settings.standalone
+        existing = account.streams.get(params.name)
+        # A standalone nats-server checks limits first, and storage limits only if the request names a type.
+        if standalone and decode(request.body, bodies.GivenStorage, strict=False).storage:
+            self._capacity.check_stream(account, params, replacing=existing)
+        elif standalone:
+            self._capacity.check_counts(account, params, replacing=existing)
+        config = self._normalize(account, params)
+        validation.check_replicas(config, standalone=standalone)
+        if existing is not None and existing.config != config:
+            raise ApiError(ErrorCode.STREAM_NAME_IN_USE)
+        if existing is None:
+            request.read_scope.check_stream(config, account.streams)
+            self._check_new_stream(account, config)
+        return _ValidCreate(config, existing)
 
     def _check_new_stream(self, account: Account, config: StreamConfig) -> None:
         if self._settings.standalone:
@@ -137,14 +180,15 @@ class StreamHandlers:
         """Delete a stream."""
         if not is_empty(request.body):
             raise ApiError(ErrorCode.EMPTY_REQUEST_EXPECTED)
-        async with self._account_locks[request.account.number], self._assigner.lock:
+        # Creations wait until the stream has stopped accepting messages, because they may take over its subjects.
+        async with self._account_locks[request.account.number].hold(Mode.DELETE), self._assigner.lock.hold(Mode.DELETE):
             await self._assigner.delete(request.account, request.stream())
         return {"success": True}
 
-    async def names(self, request: Request) -> JsonObject:
+    def names(self, request: Request) -> JsonObject:
         """Return a page of stream names, optionally filtered by subject."""
         params = decode_optional(request.body, bodies.StreamNames, strict=self._settings.options.strict)
-        results = [stream.name for stream in _filter_streams(request.account, params.subject)]
+        results = request.account.stream_names(params.subject)
         paging, names = paginate(results, params.offset, limit=NAMES_PAGE)
         is_null = not (names if self._settings.standalone else results)
         return paging | {"streams": None if is_null else names}
@@ -155,7 +199,8 @@ class StreamHandlers:
         `missing` lists streams whose leader did not respond.
         """
         params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
-        paging, streams = paginate(_filter_streams(request.account, params.subject), params.offset, limit=LIST_PAGE)
+        paging, names = paginate(request.account.stream_names(params.subject), params.offset, limit=LIST_PAGE)
+        streams = [request.account.streams[name] for name in names]
         call = messages.GetInfo(request.now, versions=False)
         results = await self._rpc.call_leaders([stream.group for stream in streams], call)
         missing = [stream.name for stream in streams if stream.group not in results]
@@ -236,17 +281,6 @@ class StreamHandlers:
             error.is_error = False
             raise
         return {"success": True}
-
-
-def _filter_streams(account: Account, subject: str) -> list[Stream]:
-    """Return the account's streams sorted by name, filtered by `subject` unless it is empty."""
-    streams = [account.streams[name] for name in sorted(account.streams)]
-    if not subject:
-        return streams
-    owners = [stream.name for stream in streams for _ in stream.config.subjects]
-    subjects = [stream_subject for stream in streams for stream_subject in stream.config.subjects]
-    names = {owners[index] for group in find_overlaps([subject], subjects) for index in group.right}
-    return [stream for stream in streams if stream.name in names]
 
 
 def _check_consumer_limits(consumers: dict[str, ConsumerConfig], config: StreamConfig) -> None:

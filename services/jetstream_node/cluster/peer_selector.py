@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.client_cluster import find_client_cluster
 from services.jetstream_node.cluster.membership import Membership
+from services.jetstream_node.meta.node_loads import NodeLoads
 from services.jetstream_node.meta.placement import Candidate, select_peers
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
@@ -25,6 +27,8 @@ class PeerSelector:
         self._nodes = nodes
         self._standalone = standalone
         self._unique_tag = unique_tag
+        self.pending: Final = NodeLoads()
+        """The streams that are placed but not committed yet."""
 
     def place_new(self, config: StreamConfig, *, reply: bytes) -> tuple[int, ...]:
         """Select peers for a new stream, by default in the cluster of the client that waits on `reply`.
@@ -33,6 +37,8 @@ class PeerSelector:
         """
         if self._nodes.waiting_for and not self._machine.has_held_streams:
             raise ApiError(ErrorCode.UNAVAILABLE)
+        if self._standalone:
+            return (self._nodes.local.node_id,)
         origin = find_client_cluster(reply, self._list_clusters(), local=self._nodes.local.cluster)
         return self._select(
             config, [config.placement.cluster] if config.placement.cluster else self._list_clusters(first=origin)
@@ -98,28 +104,22 @@ class PeerSelector:
         """Describe a node and its load, not counting the stream that is being `placed`."""
         own = placed.assignment if placed is not None else None
         node = self._machine.nodes[node_id]
-        configs = [
-            assignment.config
-            for assignment in self._machine.assignments.values()
-            if node_id in assignment.peers and (own is None or assignment.group != own.group)
-        ]
+        load = self._machine.loads.total_with(self.pending, node_id)
+        if own is not None and node_id in own.peers:
+            load.record(own.config, -1)
         # The limits of the node and of the meta leader both apply, but neither evicts a replica.
         limits = self._nodes.local.max_ha_assets, self._nodes.peers().get(node_id, self._nodes.local).max_ha_assets
-        ha_assets = sum(config.num_replicas > 1 for config in configs)
         is_counted = own is not None and own.config.num_replicas > 1 and node_id in own.peers
-        reserved = {"memory": 0, "file": 0}
-        for config in configs:
-            reserved[config.storage] += max(config.max_bytes, 0)
         return Candidate(
             node_id=node_id,
             name=node.name,
             cluster=self._nodes.cluster_of(node_id),
             tags=node.tags,
             is_online=self._nodes.is_online(node_id),
-            streams=len(configs),
-            memory_bytes=node.memory_bytes - reserved["memory"],
-            file_bytes=node.file_bytes - reserved["file"],
-            is_at_ha_limit=not is_counted and any(0 < limit <= ha_assets for limit in limits),
+            streams=load.streams,
+            memory_bytes=node.memory_bytes - load.memory_bytes,
+            file_bytes=node.file_bytes - load.file_bytes,
+            is_at_ha_limit=not is_counted and any(0 < limit <= load.ha_assets for limit in limits),
         )
 
     def raft_peer(self, node_id: int) -> PeerId:

@@ -24,6 +24,8 @@ class GroupSignals:
 
     async def wait_for(self, group: int, predicate: Callable[[], T], *, timeout_s: float) -> T:
         """Return the first truthy result of `predicate`, or its current result on timeout."""
+        if value := predicate():
+            return value
         with trio.move_on_after(timeout_s):
             while not (value := predicate()):
                 await self._events.setdefault(group, trio.Event()).wait()

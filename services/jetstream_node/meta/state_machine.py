@@ -14,6 +14,7 @@ from msgspec.structs import asdict, replace
 
 from services.jetstream_node.meta import entries
 from services.jetstream_node.meta.entries import LEGACY_NODE_ID, MetaEntry, NodeRecord
+from services.jetstream_node.meta.node_loads import NodeLoads
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.stream_config import StreamConfig
@@ -56,6 +57,8 @@ class StreamAssignment(Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     @property
     def hosts(self) -> tuple[int, ...]:
         """The assigned peers and, during a move, the previous ones."""
+        if not self.previous_hosts:
+            return self.peers
         return (*self.peers, *(host for host in self.previous_hosts if host not in self.peers))
 
 
@@ -89,6 +92,7 @@ class MetaStateMachine:
         "assignments",
         "by_group",
         "epoch",
+        "loads",
         "membership_index",
         "nodes",
         "removed",
@@ -98,6 +102,7 @@ class MetaStateMachine:
     def __init__(self) -> None:
         self.assignments: dict[tuple[str, str], StreamAssignment] = {}
         self.by_group: dict[int, StreamAssignment] = {}
+        self.loads = NodeLoads()
         self.nodes: dict[int, NodeRecord] = {}
         self.removed: dict[int, int] = {}
         """Removed nodes, each with the incarnation that must not rejoin."""
@@ -136,6 +141,7 @@ class MetaStateMachine:
                 if before is None:
                     return None
                 del self.by_group[before.group]
+                self.loads.record(before.config, before.peers, -1)
                 return AssignmentChange(before, None)
             case entries.PutNode(node):
                 self._admit(index, node)
@@ -172,6 +178,9 @@ class MetaStateMachine:
 
     def _put(self, before: StreamAssignment | None, after: StreamAssignment) -> AssignmentChange:
         self.assignments[after.account, after.config.name] = self.by_group[after.group] = after
+        if before is not None:
+            self.loads.record(before.config, before.peers, -1)
+        self.loads.record(after.config, after.peers, 1)
         return AssignmentChange(before, after)
 
     def _admit(self, index: int, node: NodeRecord) -> None:
@@ -219,6 +228,9 @@ class MetaStateMachine:
         self._next_group = snapshot.next_group
         self.assignments = {(stream.account, stream.config.name): stream for stream in snapshot.streams}
         self.by_group = {assignment.group: assignment for assignment in self.assignments.values()}
+        self.loads = NodeLoads()
+        for assignment in self.by_group.values():
+            self.loads.record(assignment.config, assignment.peers, 1)
         self.nodes = {node.node_id: node for node in snapshot.nodes}
         self.removed = dict(snapshot.removed)
         self.membership_index = snapshot.membership_index

@@ -16,6 +16,7 @@ from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage import queries
 from services.jetstream_node.storage.stream_store import StreamStore
+from services.jetstream_node.storage.summaries import fetch_local_usage
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.engine.operations import Counters
 from services.shared.engine.streams import META
@@ -39,6 +40,10 @@ class StatsCollector:
         self._leaders = leaders
         self._machine = machine
         self._name = name
+        self._reservations = jsz.ReplicaTotals()
+        self._reservations_index = 0
+        self._reservations_accounts: list[Account] = []
+        """The meta index and the enabled accounts for which `_reservations` was computed."""
 
     @property
     def context(self) -> ClusterContext | None:
@@ -62,6 +67,20 @@ class StatsCollector:
                 since_ns = self._leaders.since_ns(group)
                 groups.append(raftz.Group(account=account_name, name=name, status=view, since_ns=since_ns))
         return groups
+
+    async def totals(self) -> jsz.ReplicaTotals:
+        """Return the totals of the enabled accounts. Streams are visited only after a change of the assignments."""
+        usage = await fetch_local_usage(self._store)
+        enabled = [account for account in self._accounts.values() if account.limits is not None]
+        if (self._reservations_index, self._reservations_accounts) != (self._machine.applied, enabled):
+            self._reservations_index, self._reservations_accounts = self._machine.applied, enabled
+            streams = (stream for account in enabled for stream in account.streams.values())
+            local_id = self._leaders.local_id
+            self._reservations = jsz.sum_reservations(each for each in streams if local_id in each.assignment.hosts)
+        used = [usage[account.number] for account in enabled if account.number in usage]
+        return replace(
+            self._reservations, memory=sum(each.memory for each in used), storage=sum(each.file for each in used)
+        )
 
     async def stats(self, *, details: bool = False, consumers: bool = False) -> jsz.StreamStats:
         """Collect the state of the local streams. With `details`, include cluster and source info."""
@@ -91,7 +110,7 @@ class StatsCollector:
             consumers=consumer_views,
             clusters=clusters,
             sources=sources,
-            meta=await self._meta(),
+            meta=await self.meta(),
             led={group for group in streams if self._leaders.is_leader(group)},
         )
 
@@ -103,7 +122,7 @@ class StatsCollector:
             views.append(replace(view, **await self._info_builder.cluster_info(stream, consumer)))
         return views
 
-    async def _meta(self) -> Mapping[str, Any]:
+    async def meta(self) -> Mapping[str, Any]:
         """Return the meta group info. Empty on a standalone node."""
         context = self._info_builder.context
         if context is None:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec import Struct, to_builtins
+from msgspec.structs import replace
 
 from services.jetstream_node.api.request import build_consumer_info
 from services.jetstream_node.schema.config import API_LEVEL, render_config
@@ -34,6 +35,16 @@ ACCOUNTS_PAGE: Final = 1024
 DEFAULT_SYNC_INTERVAL_NS: Final = 120_000_000_000
 """Reported as `sync_interval` when every write is fsynced before it is acknowledged."""
 UNLIMITED: Final = (1 << 64) - 1
+
+
+class ReplicaTotals(Struct, frozen=True, kw_only=True):
+    """The bytes that this node's replicas store and reserve, and how many of them have peers."""
+
+    memory: int = 0
+    storage: int = 0
+    reserved_memory: int = 0
+    reserved_storage: int = 0
+    replicated: int = 0
 
 
 class StreamStats(Struct, frozen=True, kw_only=True):
@@ -93,15 +104,16 @@ def build_limits(settings: JetStreamOptions) -> JsonObject:
     return {name: value for name, value in entries.items() if value}
 
 
-def build_stats(accounts: Collection[Account], stats: StreamStats) -> JsonObject:
-    """Return the usage totals across all accounts."""
+def build_stats(accounts: Collection[Account], totals: ReplicaTotals, *, has_meta_group: bool) -> JsonObject:
+    """Return the usage totals across all accounts. `totals` covers those that have JetStream enabled."""
     enabled = [account for account in accounts if account.limits is not None]
     return {
-        **_used_bytes([stream for account in enabled for stream in stats.local_streams(account)], stats),
-        "reserved_memory": _reserved_bytes(enabled, stats, "memory"),
-        "reserved_storage": _reserved_bytes(enabled, stats, "file"),
+        "memory": totals.memory,
+        "storage": totals.storage,
+        "reserved_memory": totals.reserved_memory,
+        "reserved_storage": totals.reserved_storage,
         "accounts": len(enabled),
-        "ha_assets": _count_ha_assets(enabled, stats),
+        "ha_assets": totals.replicated + has_meta_group,
         "api": {
             "level": API_LEVEL,
             "total": sum(account.requests for account in enabled),
@@ -110,18 +122,13 @@ def build_stats(accounts: Collection[Account], stats: StreamStats) -> JsonObject
     }
 
 
-def _reserved_bytes(accounts: Collection[Account], stats: StreamStats, storage: str) -> int:
-    """Return the sum of `max_bytes` over the local streams with this storage type."""
-    configs = [stream.config for account in accounts for stream in stats.local_streams(account)]
-    return sum(max(config.max_bytes, 0) for config in configs if config.storage == storage)
-
-
-def _count_ha_assets(accounts: Collection[Account], stats: StreamStats) -> int:
-    """Count the replicated groups on this node, including the meta group."""
-    streams = [
-        stream for account in accounts for stream in stats.local_streams(account) if len(stream.assignment.hosts) > 1
-    ]
-    return len(streams) + bool(stats.meta)
+def sum_reservations(streams: Iterable[Stream]) -> ReplicaTotals:
+    """Return the totals that follow from the assignments of these streams, which are all but the stored bytes."""
+    reserved, replicated = {"memory": 0, "file": 0}, 0
+    for stream in streams:
+        reserved[stream.config.storage] += max(stream.config.max_bytes, 0)
+        replicated += len(stream.assignment.hosts) > 1
+    return ReplicaTotals(reserved_memory=reserved["memory"], reserved_storage=reserved["file"], replicated=replicated)
 
 
 def _used_bytes(streams: Collection[Stream], stats: StreamStats) -> dict[str, int]:
@@ -153,8 +160,9 @@ def build_jsz(
     wants_streams = bool(options.get("streams") or options.get("consumer"))
     detailed = wants_streams or bool(options.get("accounts") or options.get("account"))
     with_raft = bool(options.get("raft"))
+    totals = replace(sum_reservations(streams), **_used_bytes(streams, stats))
     response = {
-        **build_stats(accounts, stats),
+        **build_stats(accounts, totals, has_meta_group=bool(stats.meta)),
         "server_id": server_id,
         "now": rfc3339(now_ns),
         "config": build_config(node),

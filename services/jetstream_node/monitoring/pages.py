@@ -43,11 +43,11 @@ class MonitoringPages:
 
     async def summary(self) -> JsonObject:
         """Return the configuration and usage totals that the routers include in their own reports."""
-        stats = await self._collector.stats()
+        totals, meta = await self._collector.totals(), await self._collector.meta()
         return {
             "config": jsz.build_config(self._settings),
-            "stats": jsz.build_stats(self._accounts.values(), stats),
-            **({"meta": stats.meta} if stats.meta else {}),
+            "stats": jsz.build_stats(self._accounts.values(), totals, has_meta_group=bool(meta)),
+            **({"meta": meta} if meta else {}),
             "limits": jsz.build_limits(self._settings.options),
         }
 

@@ -254,7 +254,10 @@ class Reconciler:
         return registered is not None and registered[0].limits is None
 
     def _get_replica(self, group: int) -> ReplicaState:
-        return self._replicas.setdefault(group, ReplicaState())
+        replica = self._replicas.get(group)
+        if replica is None:
+            replica = self._replicas[group] = ReplicaState()
+        return replica
 
     def _update_direct_gets(self, group: int, replica: ReplicaState) -> None:
         assignment = self._machine.by_group.get(group)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Any
 
 from msgspec.structs import asdict
@@ -10,10 +12,10 @@ from services.jetstream_node.backup.loader import load_batch
 from services.jetstream_node.replicas.stream_info import InfoBuilder
 from services.jetstream_node.rpc import messages
 from services.jetstream_node.schema.errors import ApiError
-from services.jetstream_node.storage import queries
+from services.jetstream_node.storage import queries, summaries
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.stream_store import StreamStore
-from services.jetstream_node.streams.registry import Registry
+from services.jetstream_node.streams.registry import Registry, Stream
 from services.shared.wire.jetstream_errors import ErrorCode
 
 
@@ -27,6 +29,39 @@ class RpcHandlers:
         self._store = store
         self._meta = meta
         self._info_builder = info_builder
+
+    async def led_totals(self, account_name: str) -> summaries.LedTotals:
+        """Return the totals of an account's streams that this node leads."""
+        account = self._registry.find_account(account_name)
+        return await summaries.fetch_led_totals(self._store, account.number) if account else summaries.LedTotals()
+
+    async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
+        """Execute a call for several streams that this node leads. The result omits those that were deleted."""
+        streams = {group: self._registry.by_group[group][1] for group in groups if group in self._registry.by_group}
+        match call:
+            case _ if not streams:
+                return {}
+            case messages.GetUsage():
+                sizes = await summaries.fetch_sizes(self._store, list(streams))
+                return {group: messages.Usage(size, len(streams[group].consumers)) for group, size in sizes.items()}
+            case messages.GetInfo():
+                return await self._describe_each(streams, call)
+        raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC for several groups: {call!r}")
+
+    async def _describe_each(self, streams: dict[int, Stream], call: messages.GetInfo) -> dict[int, Any]:
+        replicated = [group for group, stream in streams.items() if stream.config.num_replicas > 1]
+        statuses = await summaries.fetch_raft_statuses(self._store, replicated)
+        infos = {}
+        for group, state in (await summaries.fetch_states(self._store, list(streams))).items():
+            with suppress(ApiError):  # deleted concurrently
+                infos[group] = await self._info_builder.stream_info(
+                    streams[group],
+                    now=call.now,
+                    versions=call.versions,
+                    view=queries.StreamView(state),
+                    status=statuses.get(group),
+                )
+        return infos
 
     async def execute(self, group: int, call: messages.Rpc[Any], data: bytes = b"") -> Any:
         """Execute a call for a group that this node leads. Raise ApiError on failure."""

@@ -101,13 +101,15 @@ class RpcRequest(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The envelope of a request. `meta_index` is the sender's applied index.
 
     It carries a `call` for one `group` or for several `groups`, or it asks `hosts` to confirm that they have stopped
-    serving `removed_group`.
+    serving `removed_group`. With `totals_of`, it asks for the totals of that account instead. Earlier releases ignore
+    that field, so it comes with a call for no groups, to which they respond with an empty result.
     """
 
     group: int | None = None
     groups: list[int] | None = None
     removed_group: int | None = field(default=None, name="left")
     hosts: list[int] = []
+    totals_of: str | None = None
     meta_index: int = field(name="at")
     call: object = field(default=None, name="do")
     sender: int = field(name="from")

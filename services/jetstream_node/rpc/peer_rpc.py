@@ -9,17 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeVar
 
+import msgspec
 from msgspec.structs import replace
 
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import MetaEntry
-from services.jetstream_node.rpc.messages import Commit, Rpc, RpcRequest, RpcResponse, decode_response
+from services.jetstream_node.rpc.messages import Commit, GetUsage, Rpc, RpcRequest, RpcResponse, decode_response
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
+from services.jetstream_node.storage.summaries import LedTotals
 from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import Requester
 from services.shared.engine.streams import META
@@ -72,13 +74,20 @@ class PeerRpc:
         if len(results) == len(groups):
             return results
         request = replace(self._envelope(), groups=[group for group in groups if group not in results], call=call)
-        responses = await self._request(
-            request, count=len(self._online_peers()), timeout_s=GATHER_TIMEOUT_S, expect_more=self._has_pending_peers
-        )
-        for response in responses:
+        for response in await self._gather(request):
             for group, result in (response.result or {}).items():
                 results[int(group)] = from_json(result, call.result_type())
         return results
+
+    async def fetch_led_totals(self, account: str) -> list[LedTotals]:
+        """Fetch from each reachable peer the totals of the account's streams that it leads."""
+        responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), totals_of=account))
+        return [msgspec.convert(response.result or {}, LedTotals) for response in responses]
+
+    async def _gather(self, request: RpcRequest) -> list[RpcResponse]:
+        return await self._request(
+            request, count=len(self._online_peers()), timeout_s=GATHER_TIMEOUT_S, expect_more=self._has_pending_peers
+        )
 
     async def commit(self, entry: MetaEntry) -> None:
         """Commit a meta entry through the meta leader and wait until it is applied locally."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from contextlib import suppress
 from typing import Final, TypeVar
 
 import msgspec
@@ -21,7 +20,7 @@ from services.jetstream_node.transport.publisher import Publisher
 from services.shared.engine.events import Delivery
 from services.shared.engine.stream_events import RequestFailure
 from services.shared.engine.streams import META
-from services.shared.wire.json_text import encode_json
+from services.shared.wire.json_text import encode_large_json
 
 T = TypeVar("T")
 
@@ -80,13 +79,15 @@ class RpcServer:
         finally:
             self._in_flight -= 1
         if response is not None:
-            self._publisher.publish(account, reply, encode_json(to_json(response)))
+            self._publisher.publish(account, reply, encode_large_json(to_json(response)))
 
     async def _dispatch(self, request: RpcRequest, data: bytes) -> RpcResponse | None:
         local_id = self._leaders.local_id
         if request.removed_group is not None and local_id in request.hosts:
             await self.wait_removed(request.removed_group)
             return RpcResponse(local_id)
+        if request.totals_of is not None:
+            return RpcResponse(local_id, msgspec.to_builtins(await self._handlers.led_totals(request.totals_of)))
         if request.groups is not None:
             results = await self.execute_on_led_groups(request.groups, decode_call(request.call))
             return RpcResponse(local_id, {str(group): to_json(result) for group, result in results.items()})
@@ -113,8 +114,4 @@ class RpcServer:
 
     async def execute_on_led_groups(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
         """Execute a call for each of `groups` that this node leads."""
-        results = {}
-        for group in filter(self._leaders.is_leader, groups):
-            with suppress(ApiError):  # deleted concurrently
-                results[group] = await self._handlers.execute(group, call)
-        return results
+        return await self._handlers.execute_each(list(filter(self._leaders.is_leader, groups)), call)

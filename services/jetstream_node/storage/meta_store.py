@@ -26,7 +26,7 @@ from services.shared.telemetry.release import STORE_FORMAT_MAX
 from services.shared.wire.jetstream_errors import ErrorCode
 
 CHECKPOINT_ENTRIES: Final = 256
-"""Number of applied entries between checkpoints."""
+"""Number of applied entries between checkpoints, or half the number of streams if that is more."""
 FILE: Final = "streams.json"
 _SIGNAL_KEY: Final = 0
 
@@ -103,7 +103,7 @@ class MetaStore:
             if problem := self.format_problem():
                 raise ValueError(problem)
             self._checkpoint_index = self.machine.applied
-        self._store.report_checkpoint(self._checkpoint_index, self.machine.snapshot())
+        self._store.report_checkpoint(self._checkpoint_index, text or self.machine.snapshot())
         self._sync_worker()
         for assignment in self.machine.assignments.values():
             self._on_change(AssignmentChange(None, assignment))
@@ -175,7 +175,7 @@ class MetaStore:
             self._on_change(change)
         self._sync_worker()
         self._signals.notify(_SIGNAL_KEY)
-        if self.machine.applied - self._checkpoint_index >= CHECKPOINT_ENTRIES:
+        if self.machine.applied - self._checkpoint_index >= max(CHECKPOINT_ENTRIES, len(self.machine.by_group) // 2):
             self.checkpoint()
         return change
 

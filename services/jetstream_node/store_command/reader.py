@@ -105,7 +105,7 @@ class StoreReader:
         groups = {
             assignment.group
             for assignment in assignments.values()
-            if self._node in assignment.peers and assignment.config.storage == "file"
+            if self._node in assignment.peers and (assignment.config.storage == "file" or len(assignment.hosts) > 1)
         }
         with suppress(FileNotFoundError):
             groups.update(int(name) for name in os.listdir(streams_dir) if name.isdecimal())

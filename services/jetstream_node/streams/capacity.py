@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.streams.registry import Account, Stream
+from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.wire.jetstream_errors import ErrorCode
@@ -15,8 +15,8 @@ from services.shared.wire.jetstream_errors import ErrorCode
 class Capacity:
     """This node's limits across all accounts. In a cluster, placement checks node capacity instead."""
 
-    def __init__(self, accounts: Collection[Account], settings: NodeSettings) -> None:
-        self._accounts = accounts
+    def __init__(self, registry: Registry, settings: NodeSettings) -> None:
+        self._registry = registry
         self._settings = settings
 
     def check_stream(self, account: Account, config: StreamConfig, *, replacing: Stream | None = None) -> None:
@@ -31,7 +31,7 @@ class Capacity:
         is_counted = replacing is not None and (
             not account.is_tiered or replacing.config.num_replicas == (config.num_replicas or 1)
         )
-        if not is_counted and 0 < limits.max_streams <= len(account.tier_streams(config.num_replicas)):
+        if not is_counted and 0 < limits.max_streams <= _count_streams(account, config):
             raise ApiError(ErrorCode.MAX_STREAMS_REACHED)
         if 0 < limits.max_consumers < config.max_consumers:
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
@@ -44,7 +44,7 @@ class Capacity:
     def competing_groups(self, account: Account) -> list[int]:
         """Return the groups of the streams that share a storage limit with this account's streams."""
         if self._settings.standalone:
-            return [stream.group for other in self._accounts for stream in other.streams.values()]
+            return list(self._registry.by_group)
         limits = account.limits or AccountJetStream()
         is_limited = account.is_tiered or max(limits.max_memory_bytes, limits.max_file_bytes) >= 0
         return [stream.group for stream in account.streams.values()] if is_limited else []
@@ -56,22 +56,27 @@ class Capacity:
         limits, own = _require_limits(account, config), account.streams.get(config.name)
 
         def taken(stream: Stream) -> int:
-            other = stream.assignment.config
-            if stream is own or other.storage != config.storage:
-                return 0
-            return max(other.max_bytes, 0) if used is None else used.get(stream.group, 0)
+            competes = stream is not own and stream.config.storage == config.storage
+            return used.get(stream.group, 0) if used and competes else 0
 
         in_memory = config.storage == "memory"
         code = ErrorCode.INSUFFICIENT_MEMORY if in_memory else ErrorCode.INSUFFICIENT_STORAGE
         account_limit = limits.max_memory_bytes if in_memory else limits.max_file_bytes
         if account_limit >= 0:
-            others = account.tier_streams(config.num_replicas)
-            total = sum(account.charged_bytes(stream.config, taken(stream)) for stream in others)
+            if used is None:
+                total = _reserved_by_others(account, config, own)
+            else:
+                others = account.tier_streams(config.num_replicas)
+                total = sum(account.charged_bytes(stream.config, taken(stream)) for stream in others)
             if total + account.charged_bytes(config, size) > account_limit:
                 raise ApiError(code)
         # The default server limit follows the free space, so it can fall below the existing reservations.
         if self._settings.standalone and size > (max(own.config.max_bytes, 0) if own and used is None else 0):
-            total = sum(taken(stream) for other in self._accounts for stream in other.streams.values())
+            if used is None:
+                total = self._registry.totals.reserved(config.storage, None, per_replica=True)
+                total -= max(own.config.max_bytes, 0) if own and own.config.storage == config.storage else 0
+            else:
+                total = sum(taken(stream) for _, stream in self._registry.by_group.values())
             if total + size > (self._settings.memory_bytes if in_memory else self._settings.file_bytes):
                 raise ApiError(code)
 
@@ -85,6 +90,23 @@ class Capacity:
         )
         if 0 < max_consumers <= counted:
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
+
+
+def _count_streams(account: Account, config: StreamConfig) -> int:
+    tier = account.tier(config.num_replicas)
+    return account.totals.count(tier) + account.pending_totals.count(tier)
+
+
+def _reserved_by_others(account: Account, config: StreamConfig, own: Stream | None) -> int:
+    """Return what the streams other than `own` count against the limit that applies to `config`."""
+    tier = account.tier(config.num_replicas)
+    total = sum(
+        totals.reserved(config.storage, tier, per_replica=account.is_tiered)
+        for totals in (account.totals, account.pending_totals)
+    )
+    if own is not None and own.config.storage == config.storage and account.tier(own.config.num_replicas) == tier:
+        total -= account.charged_bytes(own.config, own.config.max_bytes)
+    return total
 
 
 def _require_limits(account: Account, config: StreamConfig) -> AccountJetStream:

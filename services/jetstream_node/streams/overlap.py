@@ -34,7 +34,7 @@ class Pair(NamedTuple):
 
 def find_overlaps(left: Sequence[str], right: Sequence[str]) -> Iterator[Overlap]:
     """Yield groups that together cover all overlaps between two lists. Raise ApiError if the budget runs out."""
-    return _join(_tokenize(left), _tokenize(right))
+    return _join(_tokenize(left), _tokenize(right)) if left and right else iter(())
 
 
 def find_first_pair(subjects: Sequence[str], *, covering: bool = False) -> Pair | None:
@@ -42,6 +42,8 @@ def find_first_pair(subjects: Sequence[str], *, covering: bool = False) -> Pair 
 
     Raise ApiError if the budget runs out.
     """
+    if len(subjects) < 2:
+        return None
     tokens = _tokenize(subjects)
     pairs = (
         Pair(min(one, other), max(one, other))

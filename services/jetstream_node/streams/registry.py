@@ -6,14 +6,18 @@ Messages belong to the stream worker.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
 from collections.abc import Iterable
 from itertools import islice
 
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
+from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.consumer_config import ConsumerConfig
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.schema.stream_config import StreamConfig
-from services.jetstream_node.streams.subject_index import SubjectIndex
+from services.jetstream_node.streams.overlap import find_overlaps
+from services.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex
+from services.jetstream_node.streams.totals import StreamTotals, group_hash
 from services.shared.config.options.accounts import AccountJetStream
 
 
@@ -35,12 +39,18 @@ class Stream:
     `reported_bytes` is the size that a leader on another node last reported, if the account has storage limits.
     """
 
+<<<<<<< HEAD
     __slots__ = ("assignment", "consumers", "reported_bytes")
+=======
+    __slots__ = ("_rendered", "_rendered_from", "assignment", "consumers", "pending_consumers", "reported_bytes")
+>>>>>>> 187a7918 (Make stream operations independent of the number of streams)
 
     def __init__(self, assignment: StreamAssignment) -> None:
         self.consumers: dict[str, Consumer] = {}
         self.assignment = assignment
         self.reported_bytes = 0
+        self._rendered: JsonObject = {}
+        self._rendered_from: StreamConfig | None = None
 
     @property
     def config(self) -> StreamConfig:
@@ -48,10 +58,27 @@ class Stream:
         return self.assignment.config
 
     @property
+    def rendered_config(self) -> JsonObject:
+        """The configuration in the format of `STREAM.LIST`. Do not modify it."""
+        if self._rendered_from is not self.assignment.config:
+            self._rendered, self._rendered_from = render_config(self.config), self.config
+        return self._rendered
+
+    @property
     def name(self) -> str:
         """The stream name, which is immutable."""
         return self.config.name
 
+<<<<<<< HEAD
+=======
+    def other_consumer_configs(self, name: str) -> Iterable[ConsumerConfig]:
+        """Yield the configuration of every consumer except `name`, including pending ones."""
+        yield from (consumer.config for consumer in self.consumers.values() if consumer.name != name)
+        yield from (
+            config for other, config in self.pending_consumers.items() if other != name and other not in self.consumers
+        )
+
+>>>>>>> 187a7918 (Make stream operations independent of the number of streams)
     @property
     def group(self) -> int:
         """The Raft group ID, which is immutable."""
@@ -64,9 +91,27 @@ class Stream:
 
 
 class Account:
-    """An account and its streams. `limits` is None if JetStream is disabled for the account."""
+    """An account and its streams. `limits` is None if JetStream is disabled for the account.
 
-    __slots__ = ("errors", "is_system", "limits", "name", "number", "requests", "streams", "subjects")
+    `pending` streams are proposed but not committed. They count toward limits and conflict checks.
+    """
+
+    __slots__ = (
+        "_mirrors",
+        "_names",
+        "_pending_subjects",
+        "_subjects",
+        "errors",
+        "is_system",
+        "limits",
+        "name",
+        "number",
+        "pending",
+        "pending_totals",
+        "requests",
+        "streams",
+        "totals",
+    )
 
     def __init__(self, name: str, number: int, *, is_system: bool, limits: AccountJetStream | None) -> None:
         self.name = name
@@ -74,13 +119,81 @@ class Account:
         self.is_system = is_system
         self.limits = limits
         self.streams: dict[str, Stream] = {}
-        self.subjects = SubjectIndex()
+        self.totals = StreamTotals()
+        self.pending: dict[str, StreamConfig] = {}
+        self.pending_totals = StreamTotals()
+        self._names: list[str] = []
+        self._subjects = SubjectIndex()
+        self._pending_subjects = SubjectIndex()
+        self._mirrors: dict[str, set[str]] = {}
         self.requests = 0
         self.errors = 0
 
+    def add(self, stream: Stream) -> None:
+        """Register a stream."""
+        self.streams[stream.name] = stream
+        self._index(stream)
+
+    def remove(self, stream: Stream) -> None:
+        """Unregister a stream."""
+        self._unindex(stream)
+        del self.streams[stream.name]
+
+    def reassign(self, stream: Stream, assignment: StreamAssignment) -> None:
+        """Replace the assignment of a registered stream."""
+        self._unindex(stream)
+        stream.assignment = assignment
+        self._index(stream)
+
+    def _index(self, stream: Stream) -> None:
+        config = stream.config
+        insort(self._names, config.name)
+        self._subjects.add(config.name, config.subjects)
+        self.totals.record(config, 1, checksum=_checksum(stream.assignment))
+        if config.mirror is not None and not config.mirror.is_external:
+            self._mirrors.setdefault(config.mirror.name, set()).add(config.name)
+
+    def _unindex(self, stream: Stream) -> None:
+        config = stream.config
+        del self._names[bisect_left(self._names, config.name)]
+        self._subjects.remove(config.name, config.subjects)
+        self.totals.record(config, -1, checksum=_checksum(stream.assignment))
+        if config.mirror is not None and not config.mirror.is_external:
+            self._mirrors[config.mirror.name].remove(config.name)
+            if not self._mirrors[config.mirror.name]:
+                del self._mirrors[config.mirror.name]
+
+    def record_pending(self, config: StreamConfig, sign: int) -> None:
+        """Add a pending stream if `sign` is 1, and remove it if `sign` is -1."""
+        self.pending_totals.record(config, sign)
+        if sign > 0:
+            self.pending[config.name] = config
+            self._pending_subjects.add(config.name, config.subjects)
+        else:
+            del self.pending[config.name]
+            self._pending_subjects.remove(config.name, config.subjects)
+
+    def stream_names(self, subject: str) -> list[str]:
+        """Return the sorted names of the streams that overlap with `subject`, or of all. Do not modify the list."""
+        if not subject:
+            return self._names
+        names = sorted(self._subjects.candidates([subject]))
+        if subject.count(".") < TOKENS_MAX:
+            return names
+        owners = [name for name in names for _ in self.streams[name].config.subjects]
+        subjects = [each for name in names for each in self.streams[name].config.subjects]
+        return sorted({owners[index] for group in find_overlaps([subject], subjects) for index in group.right})
+
+    def mirrors_of(self, origin: str) -> list[Stream]:
+        """Return the account's mirrors of one of its streams, oldest first."""
+        return sorted((self.streams[name] for name in self._mirrors.get(origin, ())), key=lambda stream: stream.group)
+
     def overlap_candidates(self, config: StreamConfig) -> list[StreamConfig]:
         """Return the configurations of the other streams whose subjects may overlap with those in `config`."""
-        return [self.streams[name].config for name in self.subjects.candidates(config.subjects) - {config.name}]
+        others = [self.streams[name].config for name in self._subjects.candidates(config.subjects) - {config.name}]
+        if self.pending:
+            others += [self.pending[name] for name in self._pending_subjects.candidates(config.subjects)]
+        return others
 
     @property
     def is_tiered(self) -> bool:
@@ -92,6 +205,10 @@ class Account:
         if self.limits is None or not self.limits.tiers:
             return self.limits
         return next((tier.limits for tier in self.limits.tiers if tier.replicas == (replicas or 1)), None)
+
+    def tier(self, replicas: int) -> int | None:
+        """Return the replica count of the streams that count against `limits_for(replicas)`, or None for all."""
+        return (replicas or 1) if self.is_tiered else None
 
     def tier_streams(self, replicas: int) -> list[Stream]:
         """Return the streams that count against `limits_for(replicas)`."""
@@ -105,14 +222,19 @@ class Account:
 
 
 class Registry:
-    """Accounts by ID and streams by Raft group, kept in sync with `MetaStateMachine`."""
+    """Accounts by ID and streams by Raft group, kept in sync with `MetaStateMachine`.
 
-    __slots__ = ("_by_name", "accounts", "by_group")
+    `totals` covers all accounts, and includes the `pending_count` streams that are proposed but not committed.
+    """
+
+    __slots__ = ("_by_name", "accounts", "by_group", "pending_count", "totals")
 
     def __init__(self, accounts: dict[int, Account]) -> None:
         self.accounts = accounts
         self._by_name: dict[str, Account] = {}
         self.by_group: dict[int, tuple[Account, Stream]] = {}
+        self.totals = StreamTotals()
+        self.pending_count = 0
 
     def add_missing(self, assignments: Iterable[StreamAssignment]) -> None:
         """Register streams that were skipped earlier because their account was unknown."""
@@ -120,7 +242,8 @@ class Registry:
             if assignment.group not in self.by_group:
                 self.apply(AssignmentChange(None, assignment))
 
-    def _find_account(self, name: str) -> Account | None:
+    def find_account(self, name: str) -> Account | None:
+        """Return the account with this name, if it is known."""
         # Accounts are only ever added, so the newest are the ones that the index lacks.
         for account in islice(reversed(self.accounts.values()), len(self.accounts) - len(self._by_name)):
             self._by_name[account.name] = account
@@ -129,21 +252,35 @@ class Registry:
     def apply(self, change: AssignmentChange) -> None:
         """Apply a stream creation, update or deletion. Streams of unknown accounts are skipped."""
         assignment = change.after or change.before
-        if assignment is None or (account := self._find_account(assignment.account)) is None:
+        if assignment is None or (account := self.find_account(assignment.account)) is None:
             return
         name = assignment.config.name
-        if name in account.streams:
-            account.subjects.remove(name, account.streams[name].config.subjects)
+        stream = account.streams.get(name)
+        if stream is not None:
+            self.totals.record(stream.config, -1)
+            if change.after is None or stream.group != assignment.group:
+                account.remove(stream)
+                del self.by_group[stream.group]
+                stream = None
         if change.after is None:
-            account.streams.pop(name, None)
-            self.by_group.pop(assignment.group, None)
-        elif assignment.group in self.by_group:
-            self.by_group[assignment.group][1].assignment = assignment
+            return
+        self.totals.record(assignment.config, 1)
+        if stream is not None:
+            account.reassign(stream, assignment)
         else:
-            stream = account.streams[name] = Stream(assignment)
+            account.add(stream := Stream(assignment))
             self.by_group[assignment.group] = account, stream
-        if name in account.streams:
-            account.subjects.add(name, account.streams[name].config.subjects)
+
+    def record_pending(self, account: Account, config: StreamConfig, sign: int) -> None:
+        """Add a pending stream if `sign` is 1, and remove it if `sign` is -1."""
+        account.record_pending(config, sign)
+        self.totals.record(config, sign)
+        self.pending_count += sign
+
+
+def _checksum(assignment: StreamAssignment) -> int:
+    """A stream that lacks replicas gets a term that its leader does not report, so that it is counted by itself."""
+    return group_hash(assignment.group) + (len(assignment.peers) != max(assignment.config.num_replicas, 1))
 
 
 def render_limits(limits: AccountJetStream) -> JsonObject:

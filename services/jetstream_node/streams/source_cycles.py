@@ -15,12 +15,15 @@ from typing import Final
 from msgspec import Struct
 
 from services.jetstream_node.schema.stream_config import StreamConfig, StreamSource, SubjectTransformConfig
+from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.sources import list_sources
 from services.shared.subjects.tokens import covers, overlap
 from services.shared.subjects.transform import local_filter
 
 _FLOWS_MAX: Final = 10_000
 """Bounds the search. Streams that source each other in more ways than this count as a cycle."""
+_STEPS_MAX: Final = 200_000
+"""Bounds the filters and transforms that the search applies, in the same way."""
 _SPLITS_TOKEN: Final = re.compile(r"(?i)\{\{\s*(split|slice).*")
 
 
@@ -40,8 +43,10 @@ class _Flow(Struct, frozen=True):
 
 def has_cycle(config: StreamConfig, find_config: Callable[[str], StreamConfig | None]) -> bool:
     """Return whether the stream would be part of a cycle. `find_config` looks up the other streams by name."""
+    if not list_sources(config):
+        return False
     edges = _collect_upstream(config, find_config)
-    return any(map(_takes_own_messages, edges[config.name])) or _circulates(config.name, edges)
+    return _takes_own_messages(edges[config.name]) or _circulates(config.name, edges)
 
 
 def _collect_upstream(
@@ -61,18 +66,23 @@ def _collect_upstream(
     return edges
 
 
-def _takes_own_messages(edge: _Edge) -> bool:
-    """The edge that closes a ring needs a `filter_subject` that excludes its own stream's subjects."""
-    wanted, config = edge.source.filter_subject, edge.destination
-    return config.mirror is not None or not wanted or any(overlap(wanted, subject) for subject in config.subjects)
+def _takes_own_messages(closing: list[_Edge]) -> bool:
+    """Each edge that closes a ring needs a `filter_subject` that excludes its own stream's subjects."""
+    if any(edge.destination.mirror is not None or not edge.source.filter_subject for edge in closing):
+        return True
+    configs, filters = {edge.destination.name: edge.destination for edge in closing}, defaultdict[str, list[str]](list)
+    for edge in closing:
+        filters[edge.destination.name].append(edge.source.filter_subject)
+    return any(any(find_overlaps(wanted, configs[name].subjects)) for name, wanted in filters.items())
 
 
 def _circulates(stream: str, edges: Mapping[str, list[_Edge]]) -> bool:
     """Return whether a subject passes the filters and transforms of a ring any number of times."""
     graph: dict[_Flow, set[_Flow]] = {}
-    pending = {_Flow(stream, ">")}
-    while pending and len(graph) < _FLOWS_MAX:
+    pending, steps = {_Flow(stream, ">")}, 0
+    while pending and len(graph) < _FLOWS_MAX and steps < _STEPS_MAX:
         flow = pending.pop()
+        steps += sum(len(edge.source.subject_transforms) or 1 for edge in edges[flow.stream])
         graph[flow] = {
             _Flow(edge.destination.name, subjects)
             for edge in edges[flow.stream]

@@ -1,0 +1,97 @@
+"""Orders changes to the stream assignments, and lets creations or deletions share a commit (ADR-0042)."""
+
+from __future__ import annotations
+
+from collections import deque
+from enum import Enum, auto
+from types import TracebackType
+from typing import Final
+
+import trio
+from msgspec import Struct
+
+HOLDERS_MAX: Final = 64
+"""Bounds the work that a request of another mode or account waits for."""
+
+
+class Mode(Enum):
+    """Holders of one mode may overlap, unless it is `EXCLUSIVE`."""
+
+    CREATE = auto()
+    DELETE = auto()
+    EXCLUSIVE = auto()
+
+
+class _Waiter(Struct, frozen=True, eq=False):
+    mode: Mode
+    granted: trio.Event
+
+
+class AssignmentLock:
+    """A FIFO lock. Entering it directly takes it in `Mode.EXCLUSIVE`."""
+
+    __slots__ = ("_holders", "_mode", "_waiters")
+
+    def __init__(self) -> None:
+        self._mode = Mode.EXCLUSIVE
+        self._holders = 0
+        self._waiters: deque[_Waiter] = deque()
+
+    def hold(self, mode: Mode) -> LockHold:
+        """Return a context manager that holds the lock in `mode`."""
+        return LockHold(self, mode)
+
+    async def acquire(self, mode: Mode) -> None:
+        """Wait for the lock. This does not yield to the event loop if it is available."""
+        if not self._waiters and self._admit(mode):
+            return
+        waiter = _Waiter(mode, trio.Event())
+        self._waiters.append(waiter)
+        try:
+            await waiter.granted.wait()
+        except BaseException:
+            if waiter.granted.is_set():
+                self._holders -= 1
+            else:
+                self._waiters.remove(waiter)
+            self._wake()
+            raise
+
+    def release(self) -> None:
+        """Give up one hold."""
+        self._holders -= 1
+        self._wake()
+
+    def _admit(self, mode: Mode) -> bool:
+        if self._holders and (mode is not self._mode or mode is Mode.EXCLUSIVE or self._holders >= HOLDERS_MAX):
+            return False
+        self._mode = mode
+        self._holders += 1
+        return True
+
+    def _wake(self) -> None:
+        while self._waiters and self._admit(self._waiters[0].mode):
+            self._waiters.popleft().granted.set()
+
+    async def __aenter__(self) -> None:
+        await self.acquire(Mode.EXCLUSIVE)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.release()
+
+
+class LockHold(Struct, frozen=True):
+    """Holds `lock` in `mode` while it is entered."""
+
+    lock: AssignmentLock
+    mode: Mode
+
+    async def __aenter__(self) -> None:
+        await self.lock.acquire(self.mode)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.lock.release()

@@ -1,0 +1,35 @@
+"""Operations that report on many streams at once (`engine/drive/src/replicas/summaries.rs`)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from services.shared.engine.operations import Operation
+
+
+class LedUsage(Operation, frozen=True):
+    """Get the totals of an account's streams that this node leads, for each replica count."""
+
+    account: int
+
+
+class LocalUsage(Operation, frozen=True):
+    """Get the bytes in this node's replicas, by account."""
+
+
+class StreamSizes(Operation, frozen=True):
+    """Get the stored bytes of streams, by group."""
+
+    groups: Sequence[int]
+
+
+class StreamStates(Operation, frozen=True):
+    """Get the `state` of stream info, by group."""
+
+    groups: Sequence[int]
+
+
+class GroupStatuses(Operation, frozen=True):
+    """Get the local Raft status of groups."""
+
+    groups: Sequence[int]
