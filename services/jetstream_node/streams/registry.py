@@ -39,11 +39,7 @@ class Stream:
     `reported_bytes` is the size that a leader on another node last reported, if the account has storage limits.
     """
 
-<<<<<<< HEAD
-    __slots__ = ("assignment", "consumers", "reported_bytes")
-=======
-    __slots__ = ("_rendered", "_rendered_from", "assignment", "consumers", "pending_consumers", "reported_bytes")
->>>>>>> 187a7918 (Make stream operations independent of the number of streams)
+    __slots__ = ("_rendered", "_rendered_from", "assignment", "consumers", "reported_bytes")
 
     def __init__(self, assignment: StreamAssignment) -> None:
         self.consumers: dict[str, Consumer] = {}
@@ -69,16 +65,6 @@ class Stream:
         """The stream name, which is immutable."""
         return self.config.name
 
-<<<<<<< HEAD
-=======
-    def other_consumer_configs(self, name: str) -> Iterable[ConsumerConfig]:
-        """Yield the configuration of every consumer except `name`, including pending ones."""
-        yield from (consumer.config for consumer in self.consumers.values() if consumer.name != name)
-        yield from (
-            config for other, config in self.pending_consumers.items() if other != name and other not in self.consumers
-        )
-
->>>>>>> 187a7918 (Make stream operations independent of the number of streams)
     @property
     def group(self) -> int:
         """The Raft group ID, which is immutable."""
