@@ -218,7 +218,7 @@ def build_api(core: Core) -> Api:
         core.meta.machine, core.nodes, standalone=settings.standalone, unique_tag=settings.options.unique_tag
     )
     assigner = StreamAssigner(core.meta, selector, core.rpc, core.registry, core.leaders, publisher.advise)
-    capacity = Capacity(core.registry.accounts.values(), settings)
+    capacity = Capacity(core.registry, settings)
     backups = BackupTransfers(
         store,
         publisher=publisher,

@@ -18,7 +18,7 @@ from services.jetstream_node.schema.config import render_config
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.mirrors_and_sources import SourceLinks
 from services.jetstream_node.storage import queries
-from services.jetstream_node.storage.queries import StreamView
+from services.jetstream_node.storage.queries import RaftStatus, StreamView
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams.registry import Account, Consumer, Stream
 from services.shared.wire.times import ZERO_TIME
@@ -57,16 +57,22 @@ class InfoBuilder:
         self.context = context
 
     async def stream_info(
-        self, stream: Stream, *, now: str, versions: bool, view: StreamView | None = None
+        self,
+        stream: Stream,
+        *,
+        now: str,
+        versions: bool,
+        view: StreamView | None = None,
+        status: RaftStatus | None = None,
     ) -> JsonObject:
-        """Return stream info. Pass `view` to reuse the result of an earlier `info` query."""
+        """Return stream info. Pass `view` and `status` to reuse the results of earlier queries."""
         state = view.state if view else (await self._store.query(stream.group, queries.Info())).state
         return {
-            "config": render_config(stream.config, versions=versions),
+            "config": render_config(stream.config, versions=True) if versions else stream.rendered_config,
             "created": stream.created,
             "state": state,
             **({"domain": self._domain} if self._domain else {}),
-            **await self.cluster_info(stream),
+            **await self.cluster_info(stream, status=status),
             **await self.source_info(stream),
             "ts": now,
         }
@@ -75,7 +81,9 @@ class InfoBuilder:
         """Return the `mirror` or `sources` field. Empty unless this node leads the stream."""
         return await self._source_links.build_info(stream)
 
-    async def cluster_info(self, stream: Stream, consumer: Consumer | None = None) -> JsonObject:
+    async def cluster_info(
+        self, stream: Stream, consumer: Consumer | None = None, *, status: RaftStatus | None = None
+    ) -> JsonObject:
         """Return the `cluster` field of a stream or consumer. Empty on a standalone node."""
         if self.context is None:
             return {}
@@ -88,7 +96,7 @@ class InfoBuilder:
             return {"cluster": build_single_replica_info(self.context, leader) | move_info}
         kind, consumer_name = ("S", "") if consumer is None else ("C", consumer.name)
         name = format_group_name(kind, stream.config, group, replicas=replicas, consumer=consumer_name)
-        view = await self._store.raft_status(group)
+        view = status or await self._store.raft_status(group)
         info = build_cluster_info(self.context, view, group_name=name, since_ns=self._leaders.since_ns(group))
         return {"cluster": info | move_info}
 
@@ -97,11 +105,7 @@ class InfoBuilder:
 
         Empty without mirrors or on a standalone node.
         """
-        mirrors = [
-            other
-            for other in account.streams.values()
-            if (mirror := other.config.mirror) and mirror.name == stream.name and not mirror.is_external
-        ]
+        mirrors = account.mirrors_of(stream.name)
         if self.context is None or not mirrors:
             return {}
         domain, locate = {"domain": self._domain} if self._domain else {}, self.context.locate

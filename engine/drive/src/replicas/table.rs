@@ -193,9 +193,10 @@ impl Replicas {
             let (account, storage) = (replica.stream().setup().account, replica.stream().config().storage);
             self.batch_quota.record(group, replica.stream().open_batches());
             let (replicas, bytes) = (replica.stream().config().num_replicas, replica.stream().bytes());
+            let consumers = replica.stream().total_consumers() as u64;
             self.quotas.record_usage(
                 group,
-                Some(StreamUsage { account, replicas, storage, bytes }),
+                Some(StreamUsage { account, replicas, storage, bytes, consumers }),
                 replica.is_leader(),
             );
             self.timers.extend(replica.reschedule().map(|deadline| Reverse((deadline, group))));

@@ -32,6 +32,15 @@ pub(crate) enum StreamFiles {
     Disk(BlockFiles),
 }
 
+/// Whether a stream's directory exists. A new stream gets it with its first write, and until then is only in the WAL.
+#[derive(Debug, PartialEq, Eq)]
+enum Presence {
+    Created,
+    Missing,
+    /// Missing, with the checkpoint of the empty stream. It must be on disk before any block is.
+    Deferred(Vec<u8>),
+}
+
 /// The files of one stream in a directory.
 #[derive(Debug)]
 pub(crate) struct BlockFiles {
@@ -41,6 +50,7 @@ pub(crate) struct BlockFiles {
     open: Arc<Mutex<FileCache>>,
     number: u64,
     is_writable: bool,
+    presence: Presence,
     /// Erased ranges of authenticated files. They are written by the next `sync`, because that takes a journal.
     erased: BTreeMap<FileName, Vec<Range<u64>>>,
 }
@@ -89,6 +99,31 @@ impl BlockFiles {
         if let Some(parent) = directory.parent() {
             sync_directory(parent)?;
         }
+        Self::attach(directory, keys, open)
+    }
+
+    /// Opens a directory that the first write creates.
+    pub(crate) fn open_missing(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> Self {
+        let mut files = Self::read_only(directory, keys);
+        (files.open, files.number, files.is_writable) = (Arc::clone(open), lock(open).next_id(), true);
+        files.presence = Presence::Missing;
+        files
+    }
+
+    fn create_if_missing(&mut self) -> Result<(), StorageError> {
+        if self.presence == Presence::Created {
+            return Ok(());
+        }
+        let created = create_directory(&self.directory).and_then(|()| match &self.presence {
+            Presence::Deferred(state) => self.replace_file(FileName::State(0), state, false),
+            _ => Ok(()),
+        });
+        let synced = created.and_then(|()| self.directory.parent().map_or(Ok(()), sync_directory));
+        synced.map(|()| self.presence = Presence::Created).map_err(|error| to_storage_error(&error))
+    }
+
+    /// Opens a directory that exists durably and that no stream is using.
+    pub(crate) fn attach(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
         let number = lock(open).next_id();
         let mut files = Self::read_only(directory, keys);
         (files.open, files.number, files.is_writable) = (Arc::clone(open), number, true);
@@ -101,7 +136,16 @@ impl BlockFiles {
     /// Opens the directory read-only.
     pub(crate) fn read_only(directory: PathBuf, keys: Keys) -> Self {
         let (group, erased) = (group_of(&directory), BTreeMap::new());
-        Self { directory, group, keys, open: Arc::default(), number: 0, is_writable: false, erased }
+        Self {
+            directory,
+            group,
+            keys,
+            open: Arc::default(),
+            number: 0,
+            is_writable: false,
+            presence: Presence::Created,
+            erased,
+        }
     }
 
     fn wrap(&self, file: File, name: FileName) -> io::Result<EncryptedFile> {
@@ -210,6 +254,7 @@ impl Drop for BlockFiles {
 
 impl BlockStorage for BlockFiles {
     fn write(&mut self, name: FileName, offset: u64, bytes: &[u8]) -> Result<(), StorageError> {
+        self.create_if_missing()?;
         let has_data = |file: &mut EncryptedFile| Ok(file.file().metadata()?.len() > 0);
         if offset == 0 && self.keys.is_authenticated() && self.with_file(name, true, has_data)? {
             // A new header makes the old content unreadable, which must not happen before the new one is durable.
@@ -268,6 +313,11 @@ impl BlockStorage for BlockFiles {
     }
 
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError> {
+        if self.presence == Presence::Missing && name == FileName::State(0) {
+            self.presence = Presence::Deferred(bytes.to_vec());
+            return Ok(());
+        }
+        self.create_if_missing()?;
         self.close_cached(name);
         // The other state file stays valid while one is overwritten.
         self.replace_file(name, bytes, matches!(name, FileName::State(_))).map_err(|error| to_storage_error(&error))
@@ -286,6 +336,9 @@ impl BlockStorage for BlockFiles {
 
     fn list(&self) -> Result<Vec<(FileName, u64)>, StorageError> {
         let mut found = Vec::new();
+        if self.presence != Presence::Created {
+            return Ok(found);
+        }
         for entry in fs::read_dir(&self.directory).map_err(|error| to_storage_error(&error))? {
             let entry = entry.map_err(|error| to_storage_error(&error))?;
             if let Some(name) = entry.file_name().to_str().and_then(FileName::parse) {

@@ -79,7 +79,7 @@ impl Consumers {
         self.list.len() - self.direct_count
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn names(&self) -> impl ExactSizeIterator<Item = &str> {
         self.names.keys().map(String::as_str)
     }
 

@@ -315,6 +315,13 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
+    /// Sets the sequence of the first message, unless one has been stored.
+    pub(crate) fn start_at(&mut self, first_seq: u64) {
+        if self.totals.last_time_ns == i64::MIN {
+            (self.totals.first_seq, self.totals.last_seq) = (first_seq.max(1), first_seq.saturating_sub(1));
+        }
+    }
+
     /// Assigns the next sequence to a message that is not stored.
     pub fn skip_message(&mut self, time_ns: i64) -> u64 {
         self.skip_to(self.totals.last_seq + 1);

@@ -16,7 +16,7 @@ use crate::sourcing::AttachSource;
 use crate::store::BlockStorage;
 
 /// The process ID of a command that needs no response.
-const NO_PROCESS: u64 = u64::MAX;
+pub(super) const NO_PROCESS: u64 = u64::MAX;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "snake_case")]

@@ -12,6 +12,7 @@ use crate::exchange::commands::{Command, Placement};
 use crate::exchange::events::unavailable;
 use crate::replicas::quotas::StreamUsage;
 use crate::replicas::replica::Replica;
+use crate::replicas::summaries;
 use crate::replication::status;
 use crate::storage::encryption::KeyParts;
 use crate::storage::wal::META;
@@ -36,6 +37,11 @@ enum Operation {
     LeaveMeta {},
     Inspect {},
     Counters {},
+    LedUsage { account: u32 },
+    LocalUsage {},
+    StreamSizes { groups: Vec<u32> },
+    StreamStates { groups: Vec<u32> },
+    GroupStatuses { groups: Vec<u32> },
     Status {},
 }
 
@@ -165,6 +171,14 @@ impl StreamWorker {
                         .map(|(group, replica)| (group.to_string(), replica.stream().counters()))
                         .collect(),
                 ));
+            }
+            Operation::LedUsage { account } => return Ok(Some(summaries::led_usage(&self.replicas, account))),
+            Operation::LocalUsage {} => return Ok(Some(summaries::local_usage(&self.replicas))),
+            Operation::StreamSizes { groups } => return Ok(Some(summaries::sizes(&self.replicas, &groups))),
+            Operation::StreamStates { groups } => return Ok(Some(summaries::states(&mut self.replicas, &groups))),
+            Operation::GroupStatuses { groups } => {
+                let status = |group| status::group(&self.raft, &self.replicas, &self.meta, group, now_ns);
+                return Ok(Some(groups.iter().filter_map(|&id| Some((id.to_string(), status(id)?))).collect()));
             }
             Operation::Status {} => {
                 return Ok(Some(status::node(

@@ -44,7 +44,7 @@ use crate::storage::stamp::Stamp;
 use crate::storage::wal::{Raft, WalSize, META};
 use crate::storage::wal_files::WalDir;
 use crate::streams::config::NodeConfig;
-use crate::streams::lifecycle::Lifecycle;
+use crate::streams::lifecycle::{final_checkpoints, Lifecycle};
 
 /// Retry interval for deferred work.
 const RETRY_NS: u64 = 500_000_000;
@@ -380,7 +380,7 @@ impl StreamWorker {
             self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
         }
         self.commit();
-        for group in group_ids {
+        for group in final_checkpoints(&self.replicas) {
             self.checkpoints.checkpoint_fully(&mut self.raft, &mut self.replicas, group);
         }
         self.commit();
