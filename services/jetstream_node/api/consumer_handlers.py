@@ -22,7 +22,7 @@ from services.jetstream_node.schema.errors import ApiError, invalid_json
 from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.sourcing.identity import check_identity
 from services.jetstream_node.storage import commands, queries
-from services.jetstream_node.storage.queries import ConsumerView
+from services.jetstream_node.storage.queries import ConsumerView, RaftStatus
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.jetstream_node.streams import advisories
 from services.jetstream_node.streams.capacity import Capacity
@@ -107,7 +107,7 @@ class ConsumerHandlers:
         if config.num_replicas > 1 and (self._settings.standalone or config.direct):
             raise ApiError(ErrorCode.REPLICAS_NEED_CLUSTER)
         account, stream, now, read_scope = request.account, request.stream(), request.now, request.read_scope
-        token = short_hash(f"{stream.name} {request.now_ns}")
+        token = short_hash(f"{stream.name} {request.now_ns}") if config.direct or not config.name else ""
         check_identity(stream, config, request.headers)
         if self._machine.store_format == 1:
             config = sourcing.adapt_to_format_1(config, stream=stream)
@@ -169,9 +169,16 @@ class ConsumerHandlers:
         return await self._store.query(stream.group, queries.ConsumerInfo(name))
 
     async def _build_info(
-        self, stream: Stream, consumer: Consumer, view: ConsumerView, *, now: str, versions: bool = False
+        self,
+        stream: Stream,
+        consumer: Consumer,
+        view: ConsumerView,
+        *,
+        now: str,
+        status: RaftStatus | None = None,
+        versions: bool = False,
     ) -> JsonObject:
-        view = replace(view, **await self._info_builder.cluster_info(stream, consumer))
+        view = replace(view, **await self._info_builder.cluster_info(stream, consumer, status=status))
         return build_consumer_info(stream, consumer, view, now=now, versions=versions)
 
     async def names(self, request: Request) -> JsonObject:
@@ -194,8 +201,10 @@ class ConsumerHandlers:
         paging, names = paginate(self._lifecycle.consumer_index(stream).visible_names(), params.offset, limit=LIST_PAGE)
         result = await self._store.query(stream.group, queries.Consumers(names)) if names else queries.ConsumerViews([])
         views = {view.name: view for view in result.consumers}
+        status = await self._store.raft_status(stream.group) if views and stream.config.num_replicas > 1 else None
+        now = request.now
         infos = [
-            await self._build_info(stream, consumers[name], views[name], now=request.now)
+            await self._build_info(stream, consumers[name], views[name], now=now, status=status)
             for name in names
             if name in views and name in consumers
         ]

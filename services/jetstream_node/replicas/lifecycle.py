@@ -101,33 +101,43 @@ class StreamLifecycle:
     # Streams.
 
     async def serve(self, account: Account, stream: Stream) -> None:
-        """Load a stream's consumers and subscribe to its subjects after becoming its leader."""
-        stream.consumers, self._indexes[stream.group] = await self._load_consumers(stream.group)
+        """Subscribe to a stream's subjects and load its consumers after becoming its leader.
+
+        The stream accepts messages while thousands of consumers are still being loaded.
+        """
+        page = await self._query_consumers(stream, after="")
         stream_subscriptions = set(iter_stream_subscriptions(account, stream))
         stream_subscriptions.update(self._dead_letters.subscriptions(account, stream))
         self._served[stream.group] = account, stream, stream_subscriptions
+        stream.consumers, self._indexes[stream.group] = {}, ConsumerIndex()
         if is_staged(stream.config):
             self._staged.add(stream.group)
         else:
-            await self._subscribe(account, stream, stream_subscriptions)
+            self._subscribe(account, stream, stream_subscriptions)
+        try:
+            while page:
+                self._register_consumers(account, stream, page)
+                page = await self._query_consumers(stream, after=page[-1].name) if len(page) == BATCH_SIZE else []
+        except ApiError:
+            await self.stop_serving(stream.group, deleted=False)
+            raise
 
-    async def _load_consumers(self, group: int) -> tuple[dict[str, Consumer], ConsumerIndex]:
-        consumers: dict[str, Consumer] = {}
-        index = ConsumerIndex()
-        while True:
-            query = queries.ConsumerDefinitions(after=next(reversed(consumers), ""), limit=BATCH_SIZE)
-            page = (await self._store.query(group, query)).consumers
-            for each in page:
-                consumers[each.name] = Consumer(each.name, each.config, each.created, each.watch)
-                index.add(each.name, each.config)
-            if len(page) < BATCH_SIZE:
-                return consumers, index
+    async def _query_consumers(self, stream: Stream, *, after: str) -> list[Consumer]:
+        page = await self._store.query(stream.group, queries.ConsumerDefinitions(after=after, limit=BATCH_SIZE))
+        return [Consumer(each.name, each.config, each.created, each.watch) for each in page.consumers]
 
-    async def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
+    def _register_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:
+        index = self.consumer_index(stream)
+        for consumer in consumers:
+            stream.consumers[consumer.name] = consumer
+            index.add(consumer.name, consumer.config)
+        if stream.group not in self._staged:
+            self._subscribe_consumers(account, stream, consumers)
+
+    def _subscribe(self, account: Account, stream: Stream, stream_subscriptions: set[Subscription]) -> None:
         self._hold_output()
         self._store.subscribe(sorted(stream_subscriptions))
         self._source_links.start(account, stream)
-        await for_each_batch(list(stream.consumers.values()), partial(self._subscribe_consumers, account, stream))
 
     def _subscribe_consumers(self, account: Account, stream: Stream, consumers: Sequence[Consumer]) -> None:
         self._hold_output()
@@ -194,7 +204,8 @@ class StreamLifecycle:
         self._served[group] = account, stream, after
         if group in self._staged and not is_staged(stream.config):
             self._staged.discard(group)
-            await self._subscribe(account, stream, after)
+            self._subscribe(account, stream, after)
+            await for_each_batch(list(stream.consumers.values()), partial(self._subscribe_consumers, account, stream))
             return
         self._store.unsubscribe(sorted(before - after))
         self._store.subscribe(sorted(after - before))
