@@ -11,6 +11,7 @@ from typing import Any
 from bench import process_table
 from bench.jetstream.deployment import FAILURES, Deployment
 from bench.prerequisites import load_generator
+from bench.rounds import RoundFailedError
 from bench.scale import recovery
 from bench.scale.dimensions import Dimension
 from bench.servers import LaunchSpec
@@ -74,6 +75,8 @@ def measure(launch: LaunchSpec, plan: Plan, size: int) -> Measurement:
         # Where the client connects must not depend on the election.
         leader, empty_bytes = recovery.stream_leader(deployment), deployment.memory_bytes()
         _create(deployment, plan, result, server=leader + 1)
+        if not result.reached:
+            return result
         with result.step("first publish"):
             load = plan.dimension.publish.counted(range(result.reached), in_flight=plan.in_flight)
             result.add_cost("first publish", deployment.generate(load, server=leader + 1))
@@ -95,14 +98,14 @@ def measure(launch: LaunchSpec, plan: Plan, size: int) -> Measurement:
 def _create(deployment: Deployment, plan: Plan, result: Measurement, *, server: int) -> None:
     reports: list[Mapping[str, Any]] = []
     begin = time.monotonic()
-    while result.reached < result.size:
-        numbers = range(result.reached, min(result.reached + _BATCH, result.size))
-        load = plan.dimension.create.counted(numbers, in_flight=plan.in_flight)
-        reports.append(deployment.generate(load, server=server))
-        result.reached = numbers.stop
-        if result.reached < result.size and (exceeded := _exceeded_budget(deployment, plan, time.monotonic() - begin)):
-            result.problems.append(f"creation stopped at the budget of {exceeded}")
-            break
+    with result.step("create"):
+        while result.reached < result.size:
+            if exceeded := _exceeded_budget(deployment, plan, time.monotonic() - begin):
+                raise RoundFailedError(f"stopped at the budget of {exceeded}")
+            numbers = range(result.reached, min(result.reached + _BATCH, result.size))
+            load = plan.dimension.create.counted(numbers, in_flight=plan.in_flight)
+            reports.append(deployment.generate(load, server=server))
+            result.reached = numbers.stop
     if reports:
         result.figures["time to create, s"] = sum(report["seconds"] for report in reports)
         # The second half shows the cost at this size, and is long enough to include periodic work such as snapshots.

@@ -15,13 +15,19 @@ from bench.rounds import RoundFailedError
 # Checking every object would itself be a heavy load.
 _SAMPLE = 100
 _RESEND_S = 0.2
+_LEADER_SECONDS_MAX = 20.0
 
 
 def stream_leader(deployment: Deployment) -> int:
     """Return the number of the server that leads S0."""
     if deployment.replicas == 1:
         return 0
-    return int(deployment.call("STREAM.INFO.S0")["cluster"]["leader"].removeprefix("n"))
+    end = time.monotonic() + _LEADER_SECONDS_MAX
+    while not (leader := deployment.call("STREAM.INFO.S0").get("cluster", {}).get("leader")):
+        if time.monotonic() > end:
+            raise RoundFailedError(f"S0 had no leader for {_LEADER_SECONDS_MAX:.0f} s")
+        time.sleep(_RESEND_S)
+    return int(leader.removeprefix("n"))
 
 
 def sample_checks(check: Operation, size: int) -> list[Operation]:
