@@ -138,6 +138,8 @@ pub(crate) struct Consumer {
     leader: LeaderState,
     /// The registry's last subject lookup that matched this consumer.
     last_lookup: u64,
+    /// The registry may have dropped it from its refiltered consumers while it awaited no ack.
+    was_refiltered: bool,
 }
 
 fn build_filter(config: &ConsumerConfig) -> Filter {
@@ -180,6 +182,7 @@ impl Consumer {
             dead_letter_gate: DeadLetterGate::Off,
             leader,
             last_lookup: 0,
+            was_refiltered: false,
         }
     }
 

@@ -35,7 +35,7 @@ pub(crate) struct Consumers {
     filters: WildcardTrie,
     lists: Vec<Vec<u32>>,
     free_lists: Vec<u32>,
-    /// Consumers whose filter changed. They may await acks for messages that no longer match.
+    /// Consumers whose filter changed and that may await acks for messages that no longer match.
     refiltered: BTreeSet<u32>,
     /// Consumers that may have messages to deliver.
     ready: Vec<u32>,
@@ -205,13 +205,24 @@ impl Consumers {
             }
         };
         self.for_each_matching(subject, &mut visit);
-        for number in &self.refiltered {
-            let Some(consumer) = self.list.get_mut(number) else { continue };
+        self.refiltered.retain(|number| {
+            let Some(consumer) = self.list.get_mut(number) else { return false };
             if consumer.position.is_unacknowledged(seq) && !consumer.filter.matches(subject) {
                 visit(consumer);
             }
-        }
+            consumer.was_refiltered = true;
+            consumer.position.pending.first().is_some() || !consumer.position.exhausted.is_empty()
+        });
         self.ready = ready;
+    }
+
+    /// Returns the consumer that a delivery record names. Its deliveries may have been made under an earlier filter.
+    pub(crate) fn for_deliveries(&mut self, number: u32) -> Option<&mut Consumer> {
+        let consumer = self.list.get_mut(&number)?;
+        if consumer.was_refiltered {
+            self.refiltered.insert(number);
+        }
+        Some(consumer)
     }
 
     /// Handles a purge of all messages before `first`.

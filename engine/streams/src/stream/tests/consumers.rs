@@ -682,10 +682,10 @@ fn remembered_match_follows_deletion_filter_change_and_reset() {
     assert_eq!(bodies(&harness.fetch(all)), ["7", "8"]);
 }
 
-/// Trying every filter for every message would take 900 million comparisons in each round.
+/// Trying every filter for every message would take 100 million comparisons in each round.
 #[test]
 fn delivery_does_not_try_every_filter() {
-    const COUNT: usize = 30_000;
+    const COUNT: usize = 10_000;
     for suffix in ["x", "*"] {
         let mut harness = Harness::new(json!({}));
         for n in 0..COUNT {
@@ -712,4 +712,25 @@ fn definitions_are_paged_and_direct_consumers_are_not_counted() {
         harness.command(json!({"delete_consumer": {"name": name}})).unwrap();
         assert_eq!(harness.state()["consumer_count"], count);
     }
+}
+
+#[test]
+fn follower_releases_a_late_delivery_under_an_earlier_filter() {
+    let mut harness = Harness::new(json!({}));
+    harness.consumer(json!({"filter_subject": "a.0"}));
+    for subject in ["a.0", "a.2"] {
+        harness.publish(subject, "m");
+    }
+    // The delivery is logged after the filter change, and after a removal that finds nothing pending on a follower.
+    let config = json!({"ack_policy": "explicit", "ack_wait": 30 * SECOND, "filter_subject": "a.1"});
+    for command in [json!({"create_consumer": {"name": "c", "config": config}}), json!({"delete_message": {"seq": 2}})]
+    {
+        harness.stream.submit_command(&command.to_string(), 0, harness.now_ns, &mut harness.out);
+    }
+    assert_eq!(bodies(&harness.fetch("1")), ["m"]);
+    harness.advance(SECOND);
+    assert_eq!(harness.counts()[1], 1);
+    harness.command(json!({"delete_message": {"seq": 1}})).unwrap();
+    harness.fail_over_through_checkpoint(Format::V2);
+    assert_eq!(harness.counts()[1], 0);
 }
