@@ -21,6 +21,8 @@ use crate::storage::wal::Raft;
 const REQUEST_NS: u64 = 100_000_000;
 /// How long after a change a stream is compared.
 const DELAY_NS: u64 = 5_000_000_000;
+/// Each digest covers all consumers, so a stream waits this much longer per consumer for its next one.
+const DELAY_PER_CONSUMER_NS: u64 = 50_000;
 /// The size of an entry that holds only a request.
 const REQUEST_ENTRY_BYTES: usize = 22;
 /// Number of recent digests kept per group for late responses.
@@ -147,7 +149,7 @@ impl Scrubber {
     pub(crate) fn on_applied(&mut self, raft: &Raft, replicas: &mut Replicas, group: u32, bytes: usize) {
         let Some(stream) = replicas.get(group).map(|replica| replica.stream()) else { return };
         let digest = stream.digest().filter(|digest| digest.entry == stream.applied());
-        let now_ns = self.clock.elapsed_ns();
+        let earliest_ns = self.clock.elapsed_ns() + stream.total_consumers() as u64 * DELAY_PER_CONSUMER_NS;
         if let Some(digest) = digest {
             let report = DigestReport { group, entry: digest.entry, hash: digest.hash };
             if let Some(scan) = self.scans.get_mut(&group).filter(|scan| scan.next == digest.from) {
@@ -155,7 +157,7 @@ impl Scrubber {
                 if !digest.is_last {
                     scan.is_queued = true;
                     self.queue.retain(|(_, queued)| *queued != group);
-                    self.queue.insert((now_ns, group));
+                    self.queue.insert((earliest_ns, group));
                 }
             }
             match raft.role(group) {
@@ -164,7 +166,7 @@ impl Scrubber {
             }
         }
         if bytes != REQUEST_ENTRY_BYTES {
-            self.enqueue(group, now_ns + DELAY_NS);
+            self.enqueue(group, earliest_ns + DELAY_NS);
         }
     }
 
