@@ -17,7 +17,10 @@ from services.shared.engine.streams import META
 
 
 class WorkerEvents:
-    """Implements `WorkerListener`. `halt` stops the role with a fatal error."""
+    """Implements `WorkerListener`. `halt` stops the role with a fatal error.
+
+    `on_nodes_changed` is called after a meta entry that may have changed a node's name or cluster.
+    """
 
     def __init__(
         self,
@@ -28,7 +31,10 @@ class WorkerEvents:
         incidents: IncidentReporter,
         rotation: KeyRotation,
         halt: Callable[[str], None],
+        *,
+        on_nodes_changed: Callable[[], None],
     ) -> None:
+        self._on_nodes_changed = on_nodes_changed
         self._meta = meta
         self._meta_group = meta_group
         self._leaders = leaders
@@ -40,12 +46,15 @@ class WorkerEvents:
     def on_meta_entry(self, index: int, entry: MetaEntry) -> AssignmentChange | None:
         """Apply a committed meta entry."""
         change = self._meta.apply(index, entry)
+        if change is None:
+            self._on_nodes_changed()
         self._check_format()
         return change
 
     def on_meta_snapshot(self, index: int, state: str) -> None:
         """Install a snapshot of the meta state."""
         self._meta.install_snapshot(index, state)
+        self._on_nodes_changed()
         self._check_format()
 
     def _check_format(self) -> None:

@@ -100,9 +100,9 @@ class OverloadReporter:
         self._dropped = 0
         self._changed = trio.Event()
 
-    def on_rejected(self, account: str) -> None:
-        """Record a request that found its queue full."""
-        self._rejected[account] += 1
+    def on_rejected(self, account: str, count: int = 1) -> None:
+        """Record requests that found their queue full."""
+        self._rejected[account] += count
         self._changed.set()
 
     def on_dropped(self, total: int) -> None:

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
+import random
 import time
 
 from services.jetstream_node.api.api_call import ApiCall
 from services.jetstream_node.api.dispatcher import Response
-from services.jetstream_node.api.request_info import parse_client
-from services.jetstream_node.streams.advisories import audit
 from services.jetstream_node.transport.publisher import Publisher
-from services.jetstream_node.transport.requester import NUID_CHARS, OutboundMessage, generate_token
-from services.shared.wire.times import rfc3339
+from services.jetstream_node.transport.requester import OutboundMessage
+from services.shared.engine.api_reads import AUDIT_SUBJECT, AuditEncoder
 
 
 class ResponseSender:
@@ -18,8 +17,7 @@ class ResponseSender:
 
     def __init__(self, publisher: Publisher, *, server: str, domain: str) -> None:
         self._publisher = publisher
-        self._server = server
-        self._domain = domain
+        self._audit = AuditEncoder(server, domain, random.getrandbits(63))
         self._messages: list[OutboundMessage] = []
 
     def add(self, call: ApiCall, response: Response, *, is_audited: bool) -> None:
@@ -28,17 +26,9 @@ class ResponseSender:
         if event.reply:
             self._messages.append((event.account, event.reply, b"", len(headers), headers + response.body))
         if is_audited:
-            advisory = audit(
-                server=self._server,
-                client=parse_client(event.headers, account=call.account.name),
-                subject=event.subject.decode(errors="replace"),
-                request=event.payload,
-                response=response.body,
-            )
-            body = advisory.encode(
-                advisory_id=generate_token(NUID_CHARS), timestamp=rfc3339(time.time_ns()), domain=self._domain
-            )
-            self._messages.append((event.account, advisory.subject.encode(), b"", 0, body))
+            request = event.subject, event.headers, event.payload
+            advisory = self._audit.encode(call.account.name, request, response.body, time.time_ns())
+            self._messages.append((event.account, AUDIT_SUBJECT, b"", 0, advisory))
 
     def flush(self) -> None:
         """Publish the queued messages."""

@@ -12,8 +12,10 @@ from msgspec import Struct
 from services.jetstream_node.api.api_call import ApiCall
 from services.jetstream_node.api.calls import SYSTEM_ENDPOINTS
 from services.jetstream_node.api.dispatcher import ApiDispatcher, Response, list_api_filters, prepare_batch
+from services.jetstream_node.api.engine_reads import EngineReads
 from services.jetstream_node.api.handlers import BatchHandler, SyncHandler
 from services.jetstream_node.api.locks import StreamLock, StreamLocks
+from services.jetstream_node.api.parking import RequestParking
 from services.jetstream_node.api.queues import OverloadReporter, RequestQueue
 from services.jetstream_node.api.request_handoff import RequestHandoff, RequestKey, decode_handoff, encode_handoff
 from services.jetstream_node.api.request_info import parse_requester_account
@@ -51,7 +53,12 @@ class ApiServer:
         publisher: Publisher,
         settings: NodeSettings,
         log: Logger,
+        *,
+        reads: EngineReads,
+        parking: RequestParking,
     ) -> None:
+        self._reads = reads
+        self._parking = parking
         self._dispatcher = dispatcher
         self._accounts = accounts
         self._router = router
@@ -104,9 +111,23 @@ class ApiServer:
         elif (call := self._match(subject, event)) is not None:
             self._admit(call)
 
+    def on_parked(self, event: Delivery) -> None:
+        """Keep a request that the engine had parked, in case the previous leader hands it off."""
+        if (call := self._match(event.subject.decode(errors="replace"), event)) is not None:
+            self._defer(call, transferee=None)
+
+    def on_rejected(self, event: Delivery) -> None:
+        """Count and report the requests that the engine has rejected."""
+        if (account := self._accounts.get(event.account)) is not None:
+            count = int(event.payload)
+            account.requests += count
+            account.errors += count
+            self.overload.on_rejected(account.name, count)
+
     def flush(self) -> None:
         """Send the responses to the requests that were answered on arrival."""
         self._responses.flush()
+        self._parking.after_events()
 
     def _match(self, subject: str, event: Delivery) -> ApiCall | None:
         prefix = self._prefixes[0] if subject.startswith(self._prefixes[0]) else self._prefixes[-1]
@@ -123,8 +144,13 @@ class ApiServer:
         limit = (options.info_queue_limit if endpoint.is_info else 0) or options.request_queue_limit
         route = self._router.route(account, endpoint, args)
         if route is Route.ELSEWHERE or self._router.is_step_down_of_peer(account, endpoint, args):
-            self._leave(call)
+            transferee = self._router.transferee(account, endpoint, args)
+            self._defer(call, transferee=transferee)
+            if route is Route.ELSEWHERE and transferee is None:
+                self._parking.park_like(call)
             return
+        if endpoint.pattern == "INFO":
+            self._reads.collect_counts()
         self._in_flight += 1
         if self._queue(call).offer(call, size_bytes=len(call.event.data), limit=limit):
             return
@@ -229,7 +255,7 @@ class ApiServer:
         account, endpoint, args = call.account, call.endpoint, call.args
         while await self._router.should_handle(account, endpoint, args):
             call.attempts += 1
-            response = await self._dispatcher.execute(endpoint, call.to_request(time.time_ns()))
+            response = await self._dispatch(call)
             failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
             may_retry = failed and endpoint.is_idempotent and call.attempts < ATTEMPTS_MAX
             # Try again only if a leadership transfer interrupted the request.
@@ -237,6 +263,15 @@ class ApiServer:
                 return response
         self._leave(call)
         return None
+
+    async def _dispatch(self, call: ApiCall) -> Response | None:
+        response = None
+        self._reads.before_request(call)
+        try:
+            response = await self._dispatcher.execute(call.endpoint, call.to_request(time.time_ns()))
+        finally:
+            self._reads.after_request(call, None if response is None or response.err_code else response.body)
+        return response
 
     # Request handoff during a leadership transfer.
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Final
 
 from msgspec import Struct
 
 from services.jetstream_node.meta.signals import GroupSignals
+from services.shared.engine.streams import META
 
 HANDOFF_WINDOW_NS: Final = 4_000_000_000
 """How long a former leader sends handoff notices to its successor."""
@@ -23,9 +25,13 @@ class Transferee(Struct, frozen=True):
 
 
 class LeaderTracker:
-    """The known leaders of this node's Raft groups."""
+    """The known leaders of this node's Raft groups.
 
-    def __init__(self, local_id: int) -> None:
+    `on_change` gets each group whose leader or term may have changed, and `META` when a node goes offline.
+    """
+
+    def __init__(self, local_id: int, on_change: Callable[[int], None] = lambda group: None) -> None:
+        self._on_change = on_change
         self.local_id = local_id
         self.elections_won = 0
         self._leaders: dict[int, tuple[int, int]] = {}
@@ -46,17 +52,20 @@ class LeaderTracker:
                 self._stepped_down_at[group] = time.time_ns()
                 self._transferring.discard(group)
         self._signals.notify(group)
+        self._on_change(group)
 
     def forget(self, group: int) -> None:
         """Drop the state of a group that this node has left."""
         self._leaders.pop(group, None)
         self._stepped_down_at.pop(group, None)
         self._terms.pop(group, None)
+        self._on_change(group)
         self._transferring.discard(group)
 
     def mark_offline(self, node_id: int) -> None:
         """Treat the groups led by an unreachable node as leaderless until it returns or they elect another leader."""
         self._offline_since[node_id] = time.time_ns()
+        self._on_change(META)
 
     def mark_online(self, node_id: int, *, restarted: bool) -> None:
         """Mark a node as reachable. If it `restarted`, it leads no group until it is elected again."""
@@ -92,6 +101,7 @@ class LeaderTracker:
         """Record the start of a leadership transfer, during which new requests wait."""
         if self.is_leader(group):
             self._transferring.add(group)
+            self._on_change(group)
 
     def is_transferring(self, group: int) -> bool:
         """Return whether this node is transferring leadership or recently stepped down."""

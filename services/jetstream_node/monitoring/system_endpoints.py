@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import time
+from collections.abc import Callable
 from typing import Final
 
 import msgspec
@@ -30,7 +31,10 @@ _FLEET_ENDPOINTS: Final = ("GROUPZ", "MAINTENANCE")
 
 
 class SystemEndpoints:
-    """This node's JetStream endpoints under `$SYS.REQ`. `system` is the ID of the system account."""
+    """This node's JetStream endpoints under `$SYS.REQ`. `system` is the ID of the system account.
+
+    `collect_counts` brings the accounts' API statistics up to date.
+    """
 
     def __init__(
         self,
@@ -40,7 +44,10 @@ class SystemEndpoints:
         pages: MonitoringPages,
         reporter: GroupReporter,
         maintenance: Maintenance,
+        *,
+        collect_counts: Callable[[], None],
     ) -> None:
+        self._collect_counts = collect_counts
         self._engine = engine
         self._system = system
         self._pages = pages
@@ -87,6 +94,7 @@ class SystemEndpoints:
         if name in _FLEET_ENDPOINTS:
             text = await self._handle_fleet_endpoint(name, body or b"{}")
         else:
+            self._collect_counts()
             endpoint = await self._pages.prepare(
                 name, subject.decode(errors="replace"), body, server_id=self._services.info.id
             )
@@ -111,5 +119,6 @@ class SystemEndpoints:
         """Publish the current JetStream statistics to the node's routers."""
         if (system := self._system) is None:
             return
+        self._collect_counts()
         payload = encode_json(await self._pages.summary())
         self._engine.publish([(system, JETSTREAM_STATS.encode(), b"", 0, payload)])

@@ -167,22 +167,6 @@ def consumer_pause(stream: str, consumer: str, *, paused: bool, pause_until: str
     )
 
 
-def audit(*, server: str, client: ClientInfo, subject: str, request: bytes, response: bytes) -> Advisory:
-    """Build the audit advisory for an API request and its response."""
-    request_field = {"request": request.decode(errors="replace")} if request else {}
-    return Advisory(
-        subject=f"{_PREFIX}.API",
-        kind="api_audit",
-        payload={
-            "server": server,
-            "client": to_builtins(client),
-            "subject": subject,
-            **request_field,
-            "response": response.decode(errors="replace"),
-        },
-    )
-
-
 _MESSAGE_EVENTS: Final = {
     "nak": ("MSG_NAKED", "nak", ("consumer_seq", "stream_seq", "deliveries")),
     "terminated": ("MSG_TERMINATED", "terminated", ("consumer_seq", "stream_seq", "deliveries", "reason")),

@@ -6,6 +6,10 @@ from typing import Final
 
 REQUEST_TAG: Final = 1 << 32
 """API requests and handoff notices."""
+PARKED_TAG: Final = REQUEST_TAG + 1
+"""API requests that the engine kept while another node was responsible."""
+REJECTED_TAG: Final = REQUEST_TAG + 2
+"""The number of an account's API requests that the engine has rejected, in decimal."""
 RESPONSE_TAG: Final = 2 << 32
 """Responses to this node's requests."""
 BACKUP_TAG: Final = 3 << 32

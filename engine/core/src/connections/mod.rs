@@ -11,6 +11,7 @@ mod link_trace;
 mod output;
 mod permissions;
 mod protocol_trace;
+mod requester_cache;
 mod subscriptions;
 mod timers;
 
@@ -36,6 +37,7 @@ pub(crate) use output::{push_without_header, Output, LINK_PENDING_MAX, YIELD_BYT
 pub use permissions::is_reserved;
 pub(crate) use permissions::is_reserved_reply;
 pub(crate) use protocol_trace::{traced_body, traced_line};
+pub(crate) use requester_cache::RequesterCache;
 pub use subscriptions::Sub;
 pub(crate) use subscriptions::Subscriptions;
 pub(crate) use timers::Timeout;

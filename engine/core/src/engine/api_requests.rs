@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use crate::connections::Conn;
+use crate::connections::{Conn, RequesterCache};
 use crate::engine::Engine;
 use crate::imports::{request_info_line, with_request_info};
 use crate::protocol::requester_header::{find_requester, without_requester, SYSTEM_COPY};
@@ -26,7 +26,7 @@ pub struct LocalServer {
 impl Engine {
     /// Replaces the description of this node.
     pub fn set_local_server(&mut self, server: LocalServer) {
-        self.server = server;
+        (self.server, self.requesters) = (server, RequesterCache::default());
     }
 
     /// Like `dispatch`, for a request that is audited.
@@ -44,7 +44,13 @@ impl Engine {
         let was_checked = conn.identifies_requesters() && message.queue_filter.is_some();
         let relayed = find_requester(block).filter(|_| was_checked);
         let starts_here = relayed.is_none() && !is_relay(conn);
-        let requester = relayed.map_or_else(|| self.describe_requester(conn, message.account), <[u8]>::to_vec);
+        let is_direct = conn.kind == ConnKind::Client && self.imported_by.is_none();
+        let known = relayed.or_else(|| self.requesters.get(conn, message.account).filter(|_| is_direct));
+        let is_new = is_direct && known.is_none();
+        let requester = known.map_or_else(|| self.describe_requester(conn, message.account), <[u8]>::to_vec);
+        if is_new {
+            self.requesters.insert(conn, message.account, &requester);
+        }
         let system = self.system_account_to_copy_to(message, matched).filter(|_| starts_here);
         let stripped = without_requester(block);
         let (receivers, has_services) = match &stripped {
@@ -88,6 +94,17 @@ impl Engine {
 
     /// Publishes the request as nats-server's import of the API does, but without a reply subject.
     fn copy_to_system_account(&mut self, system: u32, message: &Message<'_>, block: &[u8], requester: &[u8]) {
+        let matched = self.match_subject(system, message.subject);
+        let found = self.accounts.get(system).and_then(|account| account.match_cache.get(matched));
+        // The local jetstream_node subscribes to the API in the system account, but gets no copy.
+        let has_receiver = found.is_some_and(|found| {
+            !found.plain.is_empty()
+                || !found.queues.is_empty()
+                || found.peers.iter().any(|peer| peer.kind != ConnKind::JetStream)
+        });
+        if !has_receiver && self.tracing.is_none() {
+            return;
+        }
         let mut headers = Vec::new();
         with_request_info(block.len(), block, &request_info_line(requester), &mut headers);
         if let Some(tracing) = &mut self.tracing {
@@ -98,7 +115,6 @@ impl Engine {
             headers = with_trace_disabled(&headers);
         }
         let tracing = self.tracing.take();
-        let matched = self.match_subject(system, message.subject);
         Message { account: system, reply: &[], gateway_reply: &[], reply_prefix: &[], queue_filter: None, ..*message }
             .with_headers(&headers, |copy| self.dispatch(copy, copy, matched, Some(SYSTEM_COPY)));
         self.tracing = tracing;

@@ -37,7 +37,7 @@ mod tracing;
 use crate::accounts::Accounts;
 use crate::cluster::{Gateways, Leafnodes, Routes};
 use crate::collections::hash::Rng;
-use crate::connections::{Connections, Subscriptions};
+use crate::connections::{Connections, RequesterCache, Subscriptions};
 use crate::monitoring::EventQueue;
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::{BatchPublisher, MessageTrace, RestrictedReads, ServiceRequests};
@@ -68,6 +68,7 @@ pub struct Engine {
     /// The requester, while a message is delivered through a service import.
     imported_by: Option<service_imports::Requester>,
     server: LocalServer,
+    requesters: RequesterCache,
     reads: RestrictedReads,
     /// Reused to normalize the tail of a publish.
     scratch: Vec<u8>,
@@ -94,6 +95,7 @@ impl Engine {
             last_trace_id: 0,
             imported_by: None,
             server: LocalServer::default(),
+            requesters: RequesterCache::default(),
             reads: RestrictedReads::default(),
             scratch: Vec::new(),
             line: Vec::new(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::engine::Engine;
+use crate::monitoring::Backlog;
 use crate::role_link::stream_input::Capacity;
 use crate::subjects::subject;
 
@@ -66,6 +67,23 @@ impl Engine {
     /// Cancels a watch.
     pub fn unwatch_interest(&mut self, id: u64) {
         self.router.unwatch_interest(&mut self.conns, id)
+    }
+
+    /// Keeps the API requests for a stream from the control plane, because another node answers them. An empty name
+    /// selects account info and the names and list of streams.
+    pub fn park_api_requests(&mut self, account: u32, stream: &[u8], until_ns: u64) {
+        self.router.park_api_requests(account, stream, until_ns)
+    }
+
+    /// Stops parking API requests, and delivers the recent ones.
+    pub fn release_api_requests(&mut self, now_ns: u64) {
+        self.router.release_api_requests(&mut self.conns, now_ns)
+    }
+
+    /// Throttles and rejects API requests. `queued` returns the deliveries of an account that have left `events` and
+    /// that the control plane has not taken. Call after each batch of input.
+    pub fn review_api_load(&mut self, queued: impl Fn(u32) -> Backlog, now_ns: u64) {
+        self.router.review_api_load(&mut self.conns, &self.accounts, queued, now_ns)
     }
 
     /// Swaps `spare` for the queued stream input and returns it with its publish count, or `None` if it is empty.

@@ -12,6 +12,7 @@ impl Engine {
             self.services.next_due_ns(),
             self.conns.next_trim_ns(),
             self.jetstream.next_due_ns(),
+            self.router.next_due_ns(),
         ]
         .into_iter()
         .flatten()

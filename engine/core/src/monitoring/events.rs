@@ -278,6 +278,37 @@ pub struct EventQueue {
     urgent: bool,
 }
 
+/// The number and size of queued messages.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Backlog {
+    /// Number of messages.
+    pub count: usize,
+    /// Their total size.
+    pub bytes: usize,
+}
+
+impl Backlog {
+    pub(crate) fn reaches(self, limit: Self) -> bool {
+        self.count >= limit.count || self.bytes >= limit.bytes
+    }
+}
+
+impl std::ops::Add for Backlog {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { count: self.count + other.count, bytes: self.bytes + other.bytes }
+    }
+}
+
+impl std::ops::Sub for Backlog {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self { count: self.count.saturating_sub(other.count), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+}
+
 /// Deliveries of one account that can be ahead of a new event of another.
 const DELIVERIES_AHEAD_MAX: usize = 64;
 
@@ -395,6 +426,12 @@ impl EventQueue {
     /// Returns the number of queued events.
     pub fn len(&self) -> usize {
         self.reliable.len() + self.droppable.len() + self.backlogged
+    }
+
+    /// Returns an account's queued deliveries.
+    pub fn deliveries_of(&self, account: u32) -> Backlog {
+        let queued = self.deliveries.get(&account);
+        queued.map_or_else(Backlog::default, |queued| Backlog { count: queued.count, bytes: queued.bytes })
     }
 
     /// Returns true if no events are queued.

@@ -5,7 +5,7 @@ mod message_trace;
 mod totals;
 mod views;
 
-pub use events::{Direction, Event, EventQueue, Responder, Violation};
+pub use events::{Backlog, Direction, Event, EventQueue, Responder, Violation};
 pub use message_trace::{TraceIngress, TraceOrigin, TraceStep, TracedConn};
 pub use totals::{CountsByKind, Totals, Traffic};
 pub use views::{

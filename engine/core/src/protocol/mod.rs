@@ -8,7 +8,7 @@ pub mod errors;
 mod gateway_reply;
 mod message;
 pub(crate) mod quote;
-pub(crate) mod requester_header;
+pub mod requester_header;
 mod rewrite;
 pub mod server;
 pub mod trace_headers;

@@ -23,10 +23,10 @@ pub(crate) fn without_requester(block: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Returns the value of the header's last occurrence, which is the one that a router appended.
-pub(crate) fn find_requester(block: &[u8]) -> Option<&[u8]> {
-    let start = [b"\r\n", NAME, b": "].concat();
-    let value = block.get(memchr::memmem::rfind(block, &start)? + start.len()..)?;
-    value.get(..memchr::memmem::find(value, b"\r\n")?)
+pub fn find_requester(block: &[u8]) -> Option<&[u8]> {
+    let line_ends = |text| memchr::memchr_iter(b'\r', text).filter(move |at| text.get(at + 1) == Some(&b'\n'));
+    let value = line_ends(block).rev().find_map(|at| block.get(at + 2..)?.strip_prefix(NAME)?.strip_prefix(b": "))?;
+    value.get(..line_ends(value).next()?)
 }
 
 #[cfg(test)]

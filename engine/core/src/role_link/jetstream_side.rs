@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use crate::accounts::Accounts;
 use crate::connections::{Admission, Conn, Connections, LINK_PENDING_MAX};
-use crate::monitoring::Event;
+use crate::monitoring::{Backlog, Event, EventQueue};
 use crate::protocol::{ConnKind, ConnectOptions};
+use crate::role_link::api_gate::{ApiGate, Rejection, ThrottleChange, OUTCOME_ACCOUNT};
 use crate::role_link::control::{group_of, Address, Control};
 use crate::role_link::stream_input::{
     Capacity, Intake, Record, INBOX_GONE, INTEREST, KIND_BITS, PAUSE, PUBLISH, UNDELIVERED,
@@ -48,6 +49,7 @@ pub(crate) struct RouterLink {
     paused: BTreeSet<u32>,
     /// Input queued for the stream worker.
     intake: Intake,
+    api: ApiGate,
 }
 
 impl RouterLink {
@@ -64,6 +66,49 @@ impl RouterLink {
     #[inline]
     pub(crate) fn enqueue(&mut self, account: u32, record: &Record<'_>) {
         self.intake.enqueue(account, record);
+    }
+
+    /// Parks, queues or rejects an API request.
+    pub(crate) fn admit_api_request(
+        &mut self,
+        account: u32,
+        request: &Record<'_>,
+        events: &mut EventQueue,
+        now_ns: u64,
+    ) {
+        self.api.admit(account, request, (&mut self.intake, events), now_ns);
+    }
+
+    pub(crate) fn park_api_requests(&mut self, account: u32, stream: &[u8], until_ns: u64) {
+        self.api.parking.lease(account, stream, until_ns);
+    }
+
+    pub(crate) fn release_api_requests(&mut self, conns: &mut Connections, now_ns: u64) {
+        self.api.parking.release(now_ns).for_each(|request| conns.emit(request));
+    }
+
+    /// Responds to rejected API requests, and throttles the accounts whose requests accumulate.
+    pub(crate) fn review_api_load(
+        &mut self,
+        conns: &mut Connections,
+        accounts: &Accounts,
+        queued: impl Fn(u32) -> Backlog,
+        now_ns: u64,
+    ) {
+        for Rejection { account, reply, body } in self.api.take_rejections() {
+            self.publish(conns, accounts, account, [&reply, b"", b"", body.as_bytes()], now_ns);
+        }
+        for ThrottleChange { account, filter, is_throttled } in self.api.review(conns.events(), queued, now_ns) {
+            let (verb, end): (&[u8], &[u8]) = if is_throttled { (b"RS+ ", b" 1\r\n") } else { (b"RS- ", b"\r\n") };
+            self.send_to_router(
+                conns,
+                &throttle_line(accounts, verb, &StreamSubject { account, subject: filter }, end),
+            );
+        }
+    }
+
+    pub(crate) fn next_due_ns(&self) -> Option<u64> {
+        self.api.review_due_ns()
     }
 
     /// Puts the engine in jetstream_node mode. `capacity` limits the input queued for the stream worker.
@@ -89,6 +134,7 @@ impl RouterLink {
             return;
         }
         self.throttled.clear();
+        self.api.on_link_closed();
         for id in self.watches.keys().copied().collect::<Vec<_>>() {
             self.report_interest(conns, id, false);
         }
@@ -141,6 +187,10 @@ impl RouterLink {
                 if let Some(address) = address_of(accounts, record.account, record.subject, None) {
                     self.send_to_router(conns, &Control::Probe { id: record.watch, address }.encode());
                 }
+                continue;
+            }
+            if record.account == OUTCOME_ACCOUNT {
+                self.api.on_outcome(&record, conns.events());
                 continue;
             }
             if record.account == REPORT_ACCOUNT {
@@ -264,6 +314,10 @@ impl RouterLink {
 
     fn report_interest(&mut self, conns: &mut Connections, id: u64, interested: bool) {
         if id & CONTROL_PLANE_WATCH != 0 {
+            if !interested {
+                // A node may have failed. The requests that follow must wait for its successor.
+                self.api.parking.end_leases();
+            }
             return conns.emit(Event::Interest { watch: id, interested });
         }
         self.notify_stream(group_of(id), INTEREST, b"", &[&id.to_le_bytes()[..], &[interested.into()]].concat());

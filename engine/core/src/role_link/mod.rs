@@ -3,6 +3,9 @@
 //! The link carries route frames (`RS+`, `RS-`, `RMSG`, `HMSG`) and a few [`control`] lines. The jetstream_node routes
 //! nothing: it subscribes over the link and sends all of its output to the router, which publishes it like a client's.
 
+pub mod api_gate;
+mod api_parking;
+pub mod api_subject;
 pub(crate) mod control;
 mod jetstream_side;
 mod router_side;

@@ -28,6 +28,8 @@ pub const INTEREST: u32 = 6;
 pub const INBOX_GONE: u32 = 9;
 /// Pause (payload 1) or resume (payload 0) the stream's deliveries.
 pub const PAUSE: u32 = 10;
+/// An API request that the stream worker may answer. The rest of its tag is the account instead of a group.
+pub const API_READ: u32 = 13;
 
 /// An inbound message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -152,6 +152,10 @@ impl Outbox {
         self.queues.values().map(|queue| queue.copied_bytes() as u64).sum()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
     /// Adds `dead_letters` to the info of a consumer that has waiting letters.
     pub(crate) fn extend_info(&self, info: Value) -> Value {
         let name = info.get("name").cloned().unwrap_or_default();

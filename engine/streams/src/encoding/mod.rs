@@ -2,4 +2,5 @@
 
 pub(crate) mod binary;
 pub(crate) mod headers;
+pub(crate) mod json;
 pub(crate) mod times;

@@ -17,6 +17,7 @@ use crate::monitoring::{Direction, Event, EventQueue};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::requester_header::without_requester;
 use crate::protocol::{lists_queue, ConnKind, Message, ReplyMap};
+use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::stream_input::Record;
 use crate::role_link::{JetStreamLink, RouterLink};
 use crate::routing::consumer_delivery::ConsumerDelivery;
@@ -311,6 +312,10 @@ impl<'a> Dispatcher<'a> {
             return;
         }
         let Some(headers) = self.checked_headers((kind, tag), message, headers) else { return };
+        if tag == REQUEST_TAG && kind == ConnKind::Streams {
+            let request = Record { tag: 0, subject, reply, headers: &headers, payload };
+            return self.router.admit_api_request(account, &request, self.events, message.now_ns);
+        }
         self.events.push(Event::Deliver {
             tag,
             account,

@@ -1,0 +1,80 @@
+//! Classifies JetStream API requests by subject, as far as the engine needs to.
+
+/// What a request asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ApiTarget<'a> {
+    /// `STREAM.INFO`.
+    StreamInfo,
+    /// `CONSUMER.INFO` of this consumer.
+    ConsumerInfo(&'a [u8]),
+    /// `STREAM.MSG.GET`.
+    MessageGet,
+    /// Another request about consumers, which the stream's leader answers.
+    Consumers,
+    /// Account info, or the names or list of streams, which the meta leader answers.
+    Account,
+    /// Any other request.
+    Other,
+}
+
+/// A subject under `$JS.API.` or `$JS.<domain>.API.`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ApiSubject<'a> {
+    /// The API prefix with its final dot.
+    pub prefix: &'a [u8],
+    /// What the request asks for.
+    pub target: ApiTarget<'a>,
+    /// The stream's name. Empty for `Account` and `Other`.
+    pub stream: &'a [u8],
+}
+
+impl<'a> ApiSubject<'a> {
+    /// Returns `None` if the subject is not in the API.
+    pub fn parse(subject: &'a [u8]) -> Option<Self> {
+        let rest = subject.strip_prefix(b"$JS.")?;
+        let after_domain = || rest.get(memchr::memchr(b'.', rest)?..)?.strip_prefix(b".API.");
+        let request = rest.strip_prefix(b"API.").or_else(after_domain)?;
+        let mut tokens = request.splitn(5, |&byte| byte == b'.');
+        let (target, stream): (_, &[u8]) = match std::array::from_fn(|_| tokens.next()) {
+            [Some(b"STREAM"), Some(b"INFO"), Some(stream), None, _] => (ApiTarget::StreamInfo, stream),
+            [Some(b"STREAM"), Some(b"MSG"), Some(b"GET"), Some(stream), None] => (ApiTarget::MessageGet, stream),
+            [Some(b"CONSUMER"), Some(b"INFO"), Some(stream), Some(name), None] => {
+                (ApiTarget::ConsumerInfo(name), stream)
+            }
+            [Some(b"CONSUMER"), Some(b"CREATE" | b"DELETE" | b"NAMES" | b"LIST"), Some(stream), ..]
+            | [Some(b"CONSUMER"), Some(b"DURABLE"), Some(b"CREATE"), Some(stream), _] => (ApiTarget::Consumers, stream),
+            [Some(b"INFO"), None, ..] | [Some(b"STREAM"), Some(b"NAMES" | b"LIST"), None, ..] => {
+                (ApiTarget::Account, b"")
+            }
+            _ => (ApiTarget::Other, b""),
+        };
+        Some(Self { prefix: subject.get(..subject.len() - request.len())?, target, stream })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subjects_are_classified_under_both_prefixes() {
+        for (request, target, stream) in [
+            ("STREAM.INFO.S", ApiTarget::StreamInfo, "S"),
+            ("STREAM.INFO.S.x", ApiTarget::Other, ""),
+            ("STREAM.MSG.GET.S", ApiTarget::MessageGet, "S"),
+            ("STREAM.MSG.DELETE.S", ApiTarget::Other, ""),
+            ("CONSUMER.INFO.S.C", ApiTarget::ConsumerInfo(b"C"), "S"),
+            ("CONSUMER.INFO.S", ApiTarget::Other, ""),
+            ("CONSUMER.CREATE.S.C.a.b", ApiTarget::Consumers, "S"),
+            ("CONSUMER.LEADER.STEPDOWN.S.C", ApiTarget::Other, ""),
+            ("INFO", ApiTarget::Account, ""),
+            ("STREAM.LIST", ApiTarget::Account, ""),
+        ] {
+            for prefix in ["$JS.API.", "$JS.hub.API."] {
+                let expected = ApiSubject { prefix: prefix.as_bytes(), target, stream: stream.as_bytes() };
+                assert_eq!(ApiSubject::parse(format!("{prefix}{request}").as_bytes()), Some(expected));
+            }
+        }
+        assert_eq!(ApiSubject::parse(b"$JS.EVENT.ADVISORY.API"), None);
+    }
+}
