@@ -20,6 +20,8 @@ from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.transport.tags import (
     ANNOUNCEMENT_TAG,
     BACKUP_TAG,
+    PARKED_TAG,
+    REJECTED_TAG,
     REQUEST_TAG,
     RESPONSE_TAG,
     RPC_TAG,
@@ -54,6 +56,8 @@ class JetStreamNode:
         )
         self._handlers = {
             REQUEST_TAG: api.server.on_message,
+            PARKED_TAG: api.server.on_parked,
+            REJECTED_TAG: api.server.on_rejected,
             RESPONSE_TAG: core.requester.on_message,
             BACKUP_TAG: api.backups.on_message,
             ANNOUNCEMENT_TAG: core.nodes.on_message,
@@ -80,6 +84,7 @@ class JetStreamNode:
             core.incidents,
             core.rotation,
             self._role_exit.halt,
+            on_nodes_changed=core.reads.revoke_all,
         )
         notifications = NotificationHandler(
             core.registry, core.lifecycle, core.source_links, core.leaders, nursery, core.resources.log
@@ -151,6 +156,7 @@ class JetStreamNode:
     def reload(self, options: JetStreamOptions) -> None:
         """Apply reloaded options, and open the streams of accounts that the reload has added."""
         self._core.settings.reload(options)
+        self._core.reads.revoke_all()
         self._apply_limits()
         self._core.registry.add_missing(self._core.meta.machine.assignments.values())
         self._core.reconciler.retry_all()
@@ -196,6 +202,7 @@ class JetStreamNode:
         await self._leader_tasks.add_missing_replicas()
 
     def on_conflict(self, is_suspended: bool) -> None:
+        self._core.reads.revoke_all()
         self._core.reconciler.suspend(is_suspended)
 
     def restart(self) -> None:

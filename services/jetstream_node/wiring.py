@@ -13,8 +13,10 @@ from services.jetstream_node.api.cluster_handlers import ClusterHandlers
 from services.jetstream_node.api.consumer_handlers import ConsumerHandlers
 from services.jetstream_node.api.dead_letter_check import DeadLetterCheck
 from services.jetstream_node.api.dispatcher import ApiDispatcher, map_handlers
+from services.jetstream_node.api.engine_reads import EngineReads
 from services.jetstream_node.api.import_handler import ImportHandler
 from services.jetstream_node.api.maintenance import Maintenance
+from services.jetstream_node.api.parking import RequestParking
 from services.jetstream_node.api.rescue_handler import RescueHandler
 from services.jetstream_node.api.routing import RequestRouter
 from services.jetstream_node.api.server import ApiServer
@@ -83,6 +85,8 @@ class Core(Struct, frozen=True, kw_only=True):
     rpc_server: RpcServer
     rpc: PeerRpc
     incidents: IncidentReporter
+    reads: EngineReads
+    parking: RequestParking
     usage: UsageExchange
 
 
@@ -110,7 +114,13 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
     publisher = Publisher(
         resources.engine, cluster_subjects(options, file), system=system.number if system else None, domain=domain
     )
-    registry, leaders = Registry(accounts), LeaderTracker(file.node_id)
+
+    def on_leader_change(group: int) -> None:
+        reads.revoke(group)
+        parking.release()
+
+    registry, leaders = Registry(accounts), LeaderTracker(file.node_id, on_leader_change)
+    parking = RequestParking(worker, leaders)
     dead_letters = DeadLetterSubjects(publisher.subjects, system=publisher.system)
     wakeups = WakeupBatcher(resources.engine)
     store = WorkerClient(
@@ -126,6 +136,8 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
 
     def on_change(change: AssignmentChange) -> None:
         registry.apply(change)
+        reads.on_assignment_change(change)
+        parking.release()
         usage.on_assignment_change(change)
         reconciler.on_assignment_change(change)
         meta_group.announce_first_stream()
@@ -171,6 +183,7 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         has_gateway=not settings.standalone and options.gateway is not None and options.gateway.port != 0,
     )
     nodes = Membership(Roster(local), leaders, meta.machine, publisher, interest, log)
+    reads = EngineReads(worker, accounts, leaders, nodes, settings)
     meta_group = MetaGroup(worker, file, nodes, leaders, meta, log)
     context = ClusterContext(
         cluster=settings.cluster,
@@ -206,6 +219,8 @@ def build_core(resources: NodeResources, options: Options, identity: Identity, a
         info_builder=info_builder,
         rpc_server=rpc_server,
         rpc=PeerRpc(rpc_server, requester, nodes, meta, publisher, file),
+        reads=reads,
+        parking=parking,
         incidents=IncidentReporter(store, registry, nodes, info_builder, publisher.advise, log),
         usage=usage,
     )
@@ -248,7 +263,9 @@ def build_api(core: Core) -> Api:
     )
     dispatcher = ApiDispatcher(handlers, standalone=settings.standalone)
     router = RequestRouter(store, core.leaders, core.reconciler, core.nodes, standalone=settings.standalone)
-    server = ApiServer(dispatcher, core.registry.accounts, router, publisher, settings, log)
+    server = ApiServer(
+        dispatcher, core.registry.accounts, router, publisher, settings, log, reads=core.reads, parking=core.parking
+    )
     return Api(server=server, router=router, dispatcher=dispatcher, assigner=assigner, backups=backups)
 
 
@@ -264,4 +281,5 @@ def build_monitoring(core: Core, router: RouterLink, info: ServerInfo) -> System
         MonitoringPages(accounts, collector, health, core.incidents, leaders, core.settings),
         GroupReporter(core.store, machine, core.nodes, leaders, health),
         Maintenance(machine, core.nodes, leaders, core.reconciler, core.rpc),
+        collect_counts=core.reads.collect_counts,
     )

@@ -13,6 +13,7 @@
 //! stream worker       streams > maintenance > replication > replicas > storage
 //! ```
 
+mod api_reads;
 mod clock;
 mod event_loop;
 mod exchange;

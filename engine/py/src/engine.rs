@@ -528,6 +528,22 @@ impl Engine {
             .submit(move |event_loop| event_loop.engine().watch_interest(account, &subject, queue.as_deref(), watch));
     }
 
+    /// Keeps the API requests for a stream from the control plane, because another node answers them.
+    fn park_api_requests(&self, account: u32, stream: Vec<u8>, for_ns: u64) {
+        self.forwarder.submit(move |event_loop| {
+            let until_ns = event_loop.now_ns() + for_ns;
+            event_loop.engine().park_api_requests(account, &stream, until_ns);
+        });
+    }
+
+    /// Stops parking API requests, and delivers the recent ones.
+    fn release_api_requests(&self) {
+        self.forwarder.submit(move |event_loop| {
+            let now_ns = event_loop.now_ns();
+            event_loop.engine().release_api_requests(now_ns);
+        });
+    }
+
     /// Cancels an interest watch.
     fn unwatch_interest(&self, watch: u64) {
         self.forwarder.submit(move |event_loop| event_loop.engine().unwatch_interest(watch));

@@ -4,6 +4,7 @@
 // Values cross the boundary as tuples; `services/shared/engine` names their fields.
 #![allow(clippy::type_complexity)]
 
+mod api;
 mod backup;
 mod engine;
 mod events;
@@ -26,6 +27,7 @@ use pyo3::prelude::*;
 /// The native half of `services.shared.engine`.
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_class::<api::AuditEncoder>()?;
     module.add_class::<engine::Engine>()?;
     module.add_class::<manual::ManualEngine>()?;
     module.add_class::<imports::Imports>()?;

@@ -127,6 +127,11 @@ impl Streams {
         self.inner.groups().to_vec()
     }
 
+    /// Returns how many counted API requests of each account the worker has answered since the last call.
+    fn take_api_counts(&self) -> Vec<(u32, u64)> {
+        self.inner.take_api_counts()
+    }
+
     /// Returns a descriptor that is readable while events are pending.
     fn events_fd(&self) -> RawFd {
         self.inner.events_fd()

@@ -255,6 +255,18 @@ class StreamWorker:
         """Cancel an interest watch."""
         self._engine.unwatch_interest(watch)
 
+    def take_api_counts(self) -> list[tuple[int, int]]:
+        """Return `(account, count)` for the counted API requests that the worker has answered since the last call."""
+        return self._streams.take_api_counts()
+
+    def park_api_requests(self, account: int, stream: str, *, for_ns: int) -> None:
+        """Keep the API requests for a stream, or the meta leader's reads if it is empty, from the control plane."""
+        self._engine.park_api_requests(account, stream.encode(), for_ns)
+
+    def release_api_requests(self) -> None:
+        """Stop parking API requests, and deliver the recent ones."""
+        self._engine.release_api_requests()
+
     def stop(self) -> None:
         """Checkpoint all streams and stop the thread."""
         self._streams.stop()

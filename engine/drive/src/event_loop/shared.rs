@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use natsfleet_core::engine::Engine;
-use natsfleet_core::monitoring::{Event, EventQueue};
+use natsfleet_core::monitoring::{Backlog, Event, EventQueue};
 
 use super::EventLoop;
 use crate::sys::{lock, Waker};
@@ -115,6 +115,10 @@ impl Shared {
 
     pub(crate) fn dropped_events(&self) -> u64 {
         lock(&self.events).dropped()
+    }
+
+    pub(crate) fn deliveries_of(&self, account: u32) -> Backlog {
+        lock(&self.events).deliveries_of(account)
     }
 
     pub(crate) fn pending_events(&self) -> usize {

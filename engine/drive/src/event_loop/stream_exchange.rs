@@ -24,6 +24,7 @@ impl EventLoop {
             self.flush_all(Input::transient(&messages));
             exchange.recycle(messages);
         }
+        exchange.set_link_bytes(self.engine.router_pending());
         exchange.set_congested(self.engine.router_pending() > CONGESTED_BYTES);
         let mut spare = exchange.take_buffer();
         if let Some((messages, publishes)) = self.engine.take_intake(&mut spare, exchange.capacity(), self.now_ns) {
@@ -32,5 +33,6 @@ impl EventLoop {
             exchange.recycle(spare);
         }
         self.engine.throttle_streams(&exchange.overloaded());
+        self.engine.review_api_load(|account| self.shared.deliveries_of(account), self.now_ns);
     }
 }

@@ -67,6 +67,8 @@ pub(crate) struct Exchange {
     /// Bytes queued since the forwarding thread last drained `outgoing`.
     outgoing_bytes: AtomicUsize,
     congested: AtomicBool,
+    /// An upper bound of the bytes that the router has not read from the role link.
+    link_bytes: AtomicUsize,
     spares: Mutex<Vec<Vec<u8>>>,
 }
 
@@ -86,6 +88,7 @@ impl Exchange {
             outgoing: Mutex::default(),
             outgoing_bytes: AtomicUsize::new(0),
             congested: AtomicBool::new(false),
+            link_bytes: AtomicUsize::new(0),
             spares: Mutex::default(),
         }
     }
@@ -212,6 +215,19 @@ impl Exchange {
         if self.congested.swap(congested, Ordering::AcqRel) && !congested {
             self.submit(Command::ResumeDelivery);
         }
+    }
+
+    pub(crate) fn set_link_bytes(&self, bytes: usize) {
+        self.link_bytes.store(bytes, Ordering::Release);
+    }
+
+    pub(crate) fn link_bytes(&self) -> usize {
+        self.link_bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns the size of the output that waits for the forwarding thread or the router.
+    pub(crate) fn queued_output_bytes(&self) -> usize {
+        self.outgoing_bytes.load(Ordering::Acquire) + self.link_bytes()
     }
 
     pub(crate) fn is_congested(&self) -> bool {

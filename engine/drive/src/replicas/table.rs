@@ -399,6 +399,11 @@ impl Replicas {
         self.effects.send(address, subject.as_bytes(), reply.as_bytes(), b"", payload);
     }
 
+    /// Returns the buffer of outgoing messages, to append to.
+    pub(crate) fn outgoing_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.effects.outgoing
+    }
+
     /// Passes outgoing messages to the forwarding thread and wakes the control plane for its events.
     pub(crate) fn flush_outgoing(&mut self, exchange: &Exchange) {
         if !self.effects.outgoing.is_empty() {

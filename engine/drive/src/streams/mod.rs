@@ -11,10 +11,11 @@ use std::thread::JoinHandle;
 
 pub use natsfleet_streams::backup;
 pub use natsfleet_streams::raft::{PeerId, Role};
-pub use natsfleet_streams::stream::{ApiError, StreamSetup};
+pub use natsfleet_streams::stream::{ApiError, AuditEncoder, AuditedRequest, StreamSetup};
 
 pub use self::config::NodeConfig;
 use self::worker::StreamWorker;
+use crate::api_reads::AnsweredCounts;
 use crate::clock::Clock;
 use crate::exchange::commands::Command;
 pub use crate::exchange::commands::{Placement, StorageLimits};
@@ -30,6 +31,7 @@ pub struct Streams {
     peer_id: PeerId,
     has_meta_group: bool,
     groups: Vec<u32>,
+    api_counts: AnsweredCounts,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -41,6 +43,7 @@ impl Streams {
         let mut worker = StreamWorker::open(Arc::clone(&exchange), Clock::system(), Arc::clone(&events), node)?;
         let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
         let groups = worker.local_groups()?.into_iter().collect();
+        let api_counts = worker.api_counts();
         let attached = Arc::clone(&exchange);
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
         let thread = std::thread::Builder::new().name("nf-streams".into()).spawn(move || {
@@ -49,7 +52,7 @@ impl Streams {
                 std::process::abort();
             }
         })?;
-        Ok(Self { exchange, events, peer_id, has_meta_group, groups, thread: Some(thread) })
+        Ok(Self { exchange, events, peer_id, has_meta_group, groups, api_counts, thread: Some(thread) })
     }
 
     /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
@@ -65,6 +68,11 @@ impl Streams {
     /// Returns the stream groups that had local data at startup.
     pub fn groups(&self) -> &[u32] {
         &self.groups
+    }
+
+    /// Returns how many counted API requests of each account the worker has answered since the last call.
+    pub fn take_api_counts(&self) -> Vec<(u32, u64)> {
+        self.api_counts.take()
     }
 
     /// Returns a descriptor that is readable while events are pending.

@@ -4,6 +4,7 @@
 //! changes. A consumer accesses its stream only through a [`ConsumerContext`].
 
 mod ack;
+mod api_info;
 mod config;
 mod dead_letter;
 mod deliver;

@@ -12,6 +12,7 @@
 //! - Reject publishes while [`Stream::write_error`] is set: the WAL would accept them, but blocks cannot be written.
 //!   The leader's [`Stream::tick`] retries the write.
 
+mod api_reads;
 mod apply;
 mod checkpoint;
 mod commands;
@@ -19,6 +20,7 @@ mod consumer_commands;
 mod digest;
 mod dispatch;
 mod environment;
+mod info_template;
 mod initial_config;
 mod leader;
 mod log_progress;
@@ -33,11 +35,13 @@ pub use crate::api::{
     decode_messages, Address, ApiError, Discard, Effects, OutgoingMessage, RepublishConfig, Retention, Storage,
     StreamConfig, StreamSetup, TransformConfig, CLOCK_STEP_NS,
 };
+pub use crate::api::{AuditEncoder, AuditedRequest, AUDIT_SUBJECT};
 pub use crate::dead_letters::{dead_letter_prefixes, has_dead_letters};
 pub use crate::publish::{BatchLimits, OpenBatches};
 pub use checkpoint::{OpenError, OpenReport};
 pub use digest::Digest;
 pub use dispatch::InboundKind;
+pub use info_template::{InfoTemplate, NamedPeer, ReplicaList};
 pub use publishing::DueSchedules;
 
 use crate::dead_letters::DeadLetters;

@@ -8,6 +8,7 @@ use natsfleet_streams::stream::{ApiError, OpenError, StreamSetup};
 use serde::Deserialize;
 use serde_json::{json, Value};
 
+use crate::api_reads::ReadCommand;
 use crate::exchange::commands::{Command, Placement};
 use crate::exchange::events::unavailable;
 use crate::replicas::quotas::StreamUsage;
@@ -22,6 +23,7 @@ use crate::streams::worker::StreamWorker;
 #[derive(Debug, Deserialize)]
 #[serde(tag = "type", deny_unknown_fields)]
 enum Operation {
+    ApiReads { command: ReadCommand },
     Assign { group: u32, nodes: Vec<u32> },
     SetRemoved { nodes: Vec<u32> },
     SetMetaId { meta_id: u64 },
@@ -142,6 +144,10 @@ impl StreamWorker {
         let operation = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let now_ns = self.clock.elapsed_ns();
         match operation {
+            Operation::ApiReads { command } => {
+                self.api_reads.execute(command);
+                return Ok(None);
+            }
             Operation::Assign { group, nodes } => self.raft.assign(group, &nodes),
             Operation::SetRemoved { nodes } => self.raft.set_removed(&nodes),
             Operation::SetMetaId { meta_id } => self.raft.set_meta_id(meta_id),

@@ -23,6 +23,7 @@ use natsfleet_streams::error_codes::ErrorCode;
 use natsfleet_streams::raft::{MultiRaft, PeerId, RaftConfig, Ready};
 use natsfleet_streams::stream::{dead_letter_prefixes, has_dead_letters, ApiError, InboundKind};
 
+use crate::api_reads::{AnsweredCounts, ApiReads, ReadContext};
 use crate::clock::Clock;
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
@@ -61,6 +62,7 @@ pub(super) struct StreamWorker {
     replicas: Replicas,
     proposer: Proposer,
     direct_gets: DirectGets,
+    api_reads: ApiReads,
     lifecycle: Lifecycle,
     meta: MetaGroup,
     snapshots: SnapshotTransfers,
@@ -125,6 +127,7 @@ impl StreamWorker {
             replicas: Replicas::new(clock, Arc::clone(&events)),
             proposer: Proposer::new(Arc::clone(&exchange), clock, Arc::clone(&events)),
             direct_gets: DirectGets::new(clock, Arc::clone(&events)),
+            api_reads: ApiReads::new(clock),
             lifecycle: Lifecycle::new(dirs.clone(), recovered, clock, Arc::clone(&events)),
             meta: MetaGroup::new(has_meta_group, clock, Arc::clone(&events)),
             reencryption: Reencryption::new(dirs.clone(), node.keys.clone(), clock, Arc::clone(&events)),
@@ -157,6 +160,10 @@ impl StreamWorker {
     /// Returns the stream groups that have WAL entries or files on this node.
     pub(super) fn local_groups(&self) -> std::io::Result<BTreeSet<u32>> {
         self.lifecycle.local_groups()
+    }
+
+    pub(super) fn api_counts(&self) -> AnsweredCounts {
+        self.api_reads.counts()
     }
 
     /// Runs until stopped.
@@ -200,6 +207,8 @@ impl StreamWorker {
             self.direct_gets.advance(&mut self.raft, &mut self.replicas);
         }
         self.replicas.deliver(self.exchange.is_congested());
+        let ctx = ReadContext { raft: &self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+        self.api_reads.advance(ctx, &self.exchange);
         self.replicas.flush_outgoing(&self.exchange);
     }
 
@@ -214,6 +223,7 @@ impl StreamWorker {
             .map(|(deadline, _)| Duration::from_nanos(deadline.saturating_sub(self.clock.wall_ns()).max(0) as u64));
         let deadlines =
             self.raft.next_due_ns().into_iter().chain(self.maintenance_due_ns()).chain(self.direct_gets.due_ns());
+        let deadlines = deadlines.chain(self.api_reads.due_ns());
         let deadlines =
             deadlines.map(|deadline| Duration::from_nanos(deadline.saturating_sub(self.clock.elapsed_ns())));
         deadline.into_iter().chain(deadlines).min()
@@ -224,6 +234,11 @@ impl StreamWorker {
             let group = tag >> stream_input::KIND_BITS;
             match InboundKind::from_tag(tag) {
                 _ if tag & TRACED_PUBLISH == TRACED_PUBLISH => self.publish_traced(group, batch),
+                _ if tag == group << stream_input::KIND_BITS | stream_input::API_READ => {
+                    let ctx =
+                        ReadContext { raft: &self.raft, replicas: &mut self.replicas, transfers: &self.transfers };
+                    self.api_reads.receive(ctx, group, batch)
+                }
                 Some(InboundKind::Publish) => self.publish(group, batch),
                 Some(InboundKind::DeadLetter) => self.receive_dead_letters(group, batch),
                 Some(InboundKind::DirectGet) => {
