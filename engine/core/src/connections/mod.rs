@@ -2,6 +2,7 @@
 
 mod admission;
 mod anonymous_connect;
+mod api_window;
 mod conn;
 mod deferred_interest;
 mod gateway_state;

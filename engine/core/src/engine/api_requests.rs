@@ -62,6 +62,10 @@ impl Engine {
         if let Some(system) = system.filter(|_| receivers > 0) {
             self.copy_to_system_account(system, message, stripped.as_deref().unwrap_or(block), &requester);
         }
+        let waiting = self.conns.get(message.from).filter(|_| is_direct && receivers > 0 && !message.reply.is_empty());
+        if waiting.is_some_and(|conn| self.requesters.on_request(conn, message.now_ns)) {
+            self.jetstream.await_responses(&mut self.conns, message.from);
+        }
         (receivers, has_services)
     }
 

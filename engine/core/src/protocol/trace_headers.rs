@@ -162,7 +162,7 @@ fn parse(block: &[u8]) -> Option<TraceHeaders> {
 /// Iterates over the ranges of complete lines, excluding CRLF.
 fn lines(block: &[u8]) -> impl Iterator<Item = Range<usize>> + '_ {
     let mut start = 0;
-    memchr::memmem::find_iter(block, LINE_END).map(move |end| {
+    memchr::memchr_iter(b'\r', block).filter(|end| block.get(end + 1) == Some(&b'\n')).map(move |end| {
         let line = start..end;
         start = end + LINE_END.len();
         line
@@ -214,7 +214,11 @@ pub fn set_header(block: &[u8], name: &[u8], value: &[u8], out: &mut Vec<u8>) {
     } else if !out.ends_with(LINE_END) {
         out.extend_from_slice(LINE_END);
     }
-    let clean = |text: &[u8], out: &mut Vec<u8>| out.extend(text.iter().filter(|b| !LINE_END.contains(b)));
+    out.reserve(name.len() + value.len() + 6);
+    let clean = |text: &[u8], out: &mut Vec<u8>| match memchr::memchr2(b'\r', b'\n', text) {
+        None => out.extend_from_slice(text),
+        Some(_) => out.extend(text.iter().filter(|b| !LINE_END.contains(b))),
+    };
     clean(name, out);
     out.extend_from_slice(b": ");
     clean(value, out);

@@ -25,6 +25,24 @@ pub struct Throttled {
     pub bytes: usize,
     /// The peer is a server, so pausing it also delays unrelated clients.
     pub is_shared: bool,
+    /// The client has too many API requests in flight.
+    pub awaits_responses: bool,
+}
+
+impl Throttled {
+    /// Combines the results of two `feed` calls.
+    pub fn and(self, more: Self) -> Self {
+        Self {
+            bytes: self.bytes + more.bytes,
+            is_shared: self.is_shared || more.is_shared,
+            awaits_responses: self.awaits_responses || more.awaits_responses,
+        }
+    }
+
+    /// Whether the rest of the input must wait.
+    pub fn stops_input(self) -> bool {
+        self.bytes >= THROTTLED_READ_BYTES || self.awaits_responses
+    }
 }
 
 /// The router's role link state.
@@ -188,6 +206,15 @@ impl JetStreamLink {
         throttled.bytes += message.subject.len() + message.tail.len();
         throttled.is_shared = conn.kind != ConnKind::Client;
         output.flush_if(throttled.bytes >= THROTTLED_READ_BYTES);
+    }
+
+    /// Stops the input of a client that has too many API requests in flight.
+    #[cold]
+    pub(crate) fn await_responses(&mut self, conns: &mut Connections, slot: u32) {
+        if let Some((_, output)) = conns.writable(slot) {
+            self.throttled.awaits_responses = true;
+            output.flush_if(true);
+        }
     }
 
     /// Returns and resets the amount of input that the last `feed` sent to backlogged streams.

@@ -27,7 +27,7 @@ const BARRIER_NS: u64 = 50_000_000;
 /// An account's reads wait after this much output, until less than that is on its way to the router.
 const OUTPUT_BYTES: usize = 128 << 10;
 /// If other traffic keeps the link that busy but not congested, they continue after this time.
-const OUTPUT_WAIT_NS: u64 = 2_000_000;
+const OUTPUT_WAIT_NS: u64 = 10_000_000;
 /// Interval of the checks while reads wait for the link.
 const OUTPUT_POLL_NS: u64 = 200_000;
 

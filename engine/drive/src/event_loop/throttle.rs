@@ -10,12 +10,15 @@ use crate::event_loop::EventLoop;
 /// Longest pause of a client, and of a connection that many clients share (leafnode, gateway, nats-server route).
 const CLIENT_PAUSE_NS: u64 = 500_000_000;
 const SHARED_PAUSE_NS: u64 = 50_000_000;
+/// Pause of a client that has too many API requests in flight. It can then send at least one more.
+const API_PAUSE_NS: u64 = 1_000_000;
 
 impl EventLoop {
     /// Stops reading from a publisher.
     pub(super) fn throttle(&mut self, slot: u32, sent: Throttled) {
         let longest_ns = if sent.is_shared { SHARED_PAUSE_NS } else { CLIENT_PAUSE_NS };
         let pause_ns = longest_ns * sent.bytes.min(THROTTLED_READ_BYTES) as u64 / THROTTLED_READ_BYTES as u64;
+        let pause_ns = pause_ns.max(if sent.awaits_responses { API_PAUSE_NS } else { 0 });
         let until_ns = self.now_ns + pause_ns;
         let Some(io) = self.socket(slot) else { return };
         (io.read_paused, io.paused_until_ns) = (true, until_ns);

@@ -36,7 +36,7 @@ impl<'a> ReadScope<'a> {
         if block.is_empty() {
             return None;
         }
-        let value = block.get(memchr::memmem::rfind(block, LINE_START)? + LINE_START.len()..)?;
+        let value = memchr::memrchr_iter(b'\r', block).find_map(|at| block.get(at..)?.strip_prefix(LINE_START))?;
         value.get(..memchr::memmem::find(value, b"\r\n").unwrap_or(0)).map(Self)
     }
 
