@@ -24,7 +24,7 @@ use std::time::Instant;
 use natsfleet_core::connections::Admission;
 use natsfleet_core::engine::Engine;
 use natsfleet_core::protocol::errors::CloseReason;
-use natsfleet_core::role_link::{Throttled, THROTTLED_READ_BYTES};
+use natsfleet_core::role_link::Throttled;
 use natsfleet_core::transport::outbuf::BORROW_MIN;
 use natsfleet_core::transport::s2::CompressionMode;
 
@@ -541,13 +541,11 @@ impl EventLoop {
             at += fed.used;
             need = fed.need;
             stall |= fed.stall;
-            let more = self.engine.take_throttled();
-            throttled =
-                Throttled { bytes: throttled.bytes + more.bytes, is_shared: throttled.is_shared || more.is_shared };
+            throttled = throttled.and(self.engine.take_throttled());
             if input.len() >= BORROW_MIN || fed.need == 0 {
                 self.flush_all(source);
             }
-            if need != 0 || throttled.bytes >= THROTTLED_READ_BYTES || self.engine.conn(slot).is_none() {
+            if need != 0 || throttled.stops_input() || self.engine.conn(slot).is_none() {
                 break;
             }
         }
@@ -571,7 +569,7 @@ impl EventLoop {
             if !paused {
                 self.set_timer(slot, stall_ns(input.len()));
             }
-        } else if throttled.bytes > 0 {
+        } else if throttled != Throttled::default() {
             self.throttle(slot, throttled);
         } else {
             self.hold_publisher(slot, input.len());
