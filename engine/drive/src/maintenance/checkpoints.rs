@@ -1,5 +1,7 @@
 //! Checkpoint scheduling. Checkpoints bound the WAL, free the space of removed messages and purge erased messages from
 //! the WAL.
+//!
+//! A checkpoint is written in the background (ADR-0041), and releases WAL entries only once it is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,6 +9,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use natsfleet_streams::store::StorageError;
 use serde_json::json;
 
 use crate::clock::Clock;
@@ -19,6 +22,12 @@ use crate::storage::wal::{Raft, WalSize, META};
 /// size.
 const INTERVAL_BYTES_MAX: u64 = 32 << 20;
 const COST_MULTIPLE: u64 = 4;
+/// The worker waits for a stream's checkpoint once this many intervals were logged since it started.
+const OVERDUE_INTERVALS: u64 = 4;
+/// Queued checkpoints wait while this many are being written.
+const RUNNING_MAX: usize = 16;
+/// Interval of the checks for whether they have ended.
+const POLL_NS: u64 = 2_000_000;
 /// Time budget for queued checkpoints per iteration.
 const TIME_BUDGET_NS: u64 = 10_000_000;
 /// Interval between space reclamation passes.
@@ -26,10 +35,19 @@ const RECLAIM_NS: u64 = 1_000_000_000;
 /// Bytes released from the reserve for a checkpoint that will free space.
 const RELEASED_BYTES: u64 = 2 << 20;
 
+/// How many checkpoints a stream writes in a row. It takes two to release all of its WAL entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Rounds {
+    One,
+    Two,
+}
+
 /// Pending checkpoint and space reclamation work.
 pub(crate) struct Checkpoints {
     /// Groups that must checkpoint to release their WAL entries.
     queued: BTreeSet<u32>,
+    /// Groups whose checkpoint is being written.
+    running: BTreeMap<u32, Rounds>,
     /// Streams whose files still hold removed messages.
     with_garbage: BTreeSet<u32>,
     /// The last entry that erased a message, by group, while the WAL still needs it.
@@ -54,6 +72,7 @@ impl Checkpoints {
         let is_marked = marker.exists();
         Self {
             queued: BTreeSet::new(),
+            running: BTreeMap::new(),
             with_garbage: BTreeSet::new(),
             erased: BTreeMap::new(),
             marker,
@@ -82,11 +101,11 @@ impl Checkpoints {
     }
 
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        if self.queued.is_empty() {
-            self.has_work.then_some(self.due_ns)
-        } else {
-            Some(0)
+        if !self.queued.is_empty() && self.running.len() < RUNNING_MAX {
+            return Some(0);
         }
+        let poll_ns = (!self.running.is_empty()).then(|| self.clock.elapsed_ns() + POLL_NS);
+        poll_ns.into_iter().chain(self.has_work.then_some(self.due_ns)).min()
     }
 
     pub(super) fn on_wal_resized(&mut self, wal_size: WalSize) {
@@ -117,24 +136,86 @@ impl Checkpoints {
             self.has_work = true;
         }
         let interval = INTERVAL_BYTES_MAX.min(self.wal_size.segment_bytes * 3 / 2);
-        if logged_bytes >= interval.max(replica.stream().checkpoint_bytes() * COST_MULTIPLE) {
-            self.checkpoint(raft, replicas, group);
+        let interval = interval.max(replica.stream().checkpoint_bytes() * COST_MULTIPLE);
+        let intervals = if replica.stream().is_checkpointing() { OVERDUE_INTERVALS } else { 1 };
+        if logged_bytes >= interval * intervals {
+            self.finish(raft, replicas, group, true);
+            self.start(raft, replicas, group, Rounds::One);
         }
     }
 
-    /// Writes a checkpoint. The WAL then needs only the entries after the previous checkpoint.
-    pub(crate) fn checkpoint(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+    /// Starts a checkpoint in the background, unless the stream is writing one or needs none.
+    fn start(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, rounds: Rounds) {
+        let can_start = |replica: &&mut Replica| replica.needs_checkpoint() && !replica.stream().is_checkpointing();
+        let Some(replica) = replicas.get_mut(group).filter(can_start) else { return };
+        match replica.start_checkpoint() {
+            Some(written) => self.on_written(raft, replicas, group, rounds, written),
+            None => _ = self.running.insert(group, rounds),
+        }
+    }
+
+    /// Handles the result of a stream's background checkpoint, if it has ended or `wait` is set.
+    fn finish(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32, wait: bool) {
+        // The stream may have been removed or replaced, or an export may have finished the checkpoint.
+        let Some(replica) = replicas.get_mut(group).filter(|replica| replica.stream().is_checkpointing()) else {
+            self.running.remove(&group);
+            return;
+        };
+        if let Some(written) = replica.stream_mut().finish_checkpoint(wait) {
+            let rounds = self.running.remove(&group).unwrap_or(Rounds::One);
+            self.on_written(raft, replicas, group, rounds, written);
+        }
+    }
+
+    fn on_written(
+        &mut self,
+        raft: &mut Raft,
+        replicas: &mut Replicas,
+        group: u32,
+        rounds: Rounds,
+        written: Result<u64, StorageError>,
+    ) {
         let Some(replica) = replicas.get_mut(group) else { return };
-        match replica.checkpoint(|| raft.files().reserve.iter_mut().for_each(|reserve| reserve.release(RELEASED_BYTES)))
-        {
+        if written == Err(StorageError::Full) {
+            // Nothing else may take the space that is released from the reserve.
+            self.checkpoint(raft, replicas, group);
+        } else {
+            let outcome = replica.on_checkpoint_written(written);
+            self.handle_outcome(raft, replica, outcome);
+        }
+        if rounds == Rounds::Two {
+            self.start(raft, replicas, group, Rounds::One);
+        }
+    }
+
+    /// Writes a checkpoint and waits for it.
+    pub(crate) fn checkpoint(&mut self, raft: &mut Raft, replicas: &mut Replicas, group: u32) {
+        self.running.remove(&group);
+        self.finish(raft, replicas, group, true);
+        let Some(replica) = replicas.get_mut(group) else { return };
+        let outcome =
+            replica.checkpoint(|| raft.files().reserve.iter_mut().for_each(|reserve| reserve.release(RELEASED_BYTES)));
+        self.handle_outcome(raft, replica, outcome);
+    }
+
+    /// After a checkpoint, the WAL needs only the entries after the previous one.
+    fn handle_outcome(&self, raft: &mut Raft, replica: &Replica, outcome: CheckpointOutcome) {
+        let setup = replica.stream().setup();
+        match outcome {
             CheckpointOutcome::Written { released_to } => {
-                raft.set_checkpoint(group, released_to, self.clock.elapsed_ns())
+                raft.set_checkpoint(setup.group, released_to, self.clock.elapsed_ns())
             }
             CheckpointOutcome::StillFailing => {}
             CheckpointOutcome::Failed(fault) => {
-                let name = &replica.stream().setup().name;
-                self.events.warn(format!("stream {name:?} could not write a checkpoint: {fault}"));
+                self.events.warn(format!("stream {:?} could not write a checkpoint: {fault}", setup.name));
             }
+        }
+    }
+
+    /// Handles the background checkpoints that have ended. With `wait`, that is all that were running.
+    pub(crate) fn finish_running(&mut self, raft: &mut Raft, replicas: &mut Replicas, wait: bool) {
+        for group in self.running.keys().copied().collect::<Vec<_>>() {
+            self.finish(raft, replicas, group, wait);
         }
     }
 
@@ -147,17 +228,21 @@ impl Checkpoints {
         }
     }
 
-    /// Writes queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
+    /// Starts queued checkpoints for a bounded time. `all_open` says that every group in the WAL has been opened.
     pub(crate) fn run(&mut self, raft: &mut Raft, replicas: &mut Replicas, all_open: bool) {
         let now_ns = self.clock.elapsed_ns();
+        self.finish_running(raft, replicas, false);
         if self.has_work && now_ns >= self.due_ns {
             self.due_ns = now_ns + RECLAIM_NS;
             self.reclaim(raft, replicas, all_open, now_ns);
         }
-        while let Some(group) = self.queued.pop_first() {
+        while self.running.len() < RUNNING_MAX {
+            let Some(group) = self.queued.pop_first() else { break };
             match group {
                 META => self.events.report_incident(META, &json!({"what": "checkpoint_wanted"})),
-                _ => self.checkpoint_fully(raft, replicas, group),
+                _ if self.is_disk_full => self.checkpoint_fully(raft, replicas, group),
+                // If the stream is writing a checkpoint, the request is repeated while it still applies.
+                _ => self.start(raft, replicas, group, Rounds::Two),
             }
             if self.clock.elapsed_ns() > now_ns + TIME_BUDGET_NS {
                 break;

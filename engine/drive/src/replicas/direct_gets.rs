@@ -1,6 +1,7 @@
 //! Holds direct gets until Raft confirms that the local replica is current (ADR-0031).
 //!
 //! A short request can have a large answer, so requests also wait while the router has not taken the earlier answers.
+//! It can also need the disk, so each stream's requests take a bounded time per iteration.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -31,6 +32,8 @@ const STREAM_OUTPUT_BYTES: usize = 2 << 20;
 const NODE_OUTPUT_BYTES: usize = 32 << 20;
 /// Interval of the checks for whether it has.
 const OUTPUT_POLL_NS: u64 = 1_000_000;
+/// A stream stops answering after this long until the next iteration.
+const STREAM_TIME_NS: u64 = 500_000;
 
 const NO_LEADER: &[u8] = b"NATS/1.0 503 No Leader\r\n\r\n";
 const UNAVAILABLE: &[u8] = b"NATS/1.0 503 Replica Unavailable\r\n\r\n";
@@ -88,10 +91,12 @@ impl Output {
 }
 
 /// Sends responses and accounts for them.
-#[derive(Default)]
 struct Responder {
     counters: ReadCounters,
     output: Output,
+    /// The time that each stream has spent on answers in this iteration.
+    spent_ns: BTreeMap<u32, u64>,
+    clock: Clock,
 }
 
 /// The waiting requests of all streams.
@@ -114,7 +119,12 @@ impl DirectGets {
             bytes: 0,
             readable: BTreeSet::new(),
             damaged: BTreeSet::new(),
-            responder: Responder::default(),
+            responder: Responder {
+                counters: ReadCounters::default(),
+                output: Output::default(),
+                spent_ns: BTreeMap::new(),
+                clock,
+            },
             clock,
             events,
         }
@@ -124,9 +134,12 @@ impl DirectGets {
         &self.responder.counters
     }
 
-    /// Allows more answers, because the router has taken the earlier ones.
-    pub(crate) fn renew_output(&mut self) {
-        self.responder.output = Output::default();
+    /// Starts an iteration. More output is allowed if the router has taken the earlier answers.
+    pub(crate) fn renew(&mut self, has_output_backlog: bool) {
+        self.responder.spent_ns.clear();
+        if !has_output_backlog {
+            self.responder.output = Output::default();
+        }
     }
 
     /// Answers, queues or refuses newly arrived requests.
@@ -178,7 +191,12 @@ impl DirectGets {
 
     /// Returns when `advance` must run again if no packet arrives.
     pub(crate) fn due_ns(&self) -> Option<u64> {
-        let interval_ns = if self.responder.output.has_waiting { OUTPUT_POLL_NS } else { POLL_NS };
+        let is_out_of_time = self.responder.spent_ns.values().any(|spent_ns| *spent_ns >= STREAM_TIME_NS);
+        let interval_ns = match self.responder.output.has_waiting {
+            true if is_out_of_time => 0,
+            true => OUTPUT_POLL_NS,
+            false => POLL_NS,
+        };
         (!self.queues.is_empty()).then(|| self.clock.elapsed_ns() + interval_ns)
     }
 
@@ -236,18 +254,23 @@ fn unconfirmed_outcome(raft: &Raft, replicas: &Replicas, group: u32, batch: &Bat
 }
 
 impl Responder {
-    /// Responds to the requests in `records`. Returns those whose answers must wait for the router.
+    /// Responds to the requests in `records`. Returns those whose answers must wait for the router or the
+    /// next iteration.
     fn respond<'a>(&mut self, replicas: &mut Replicas, group: u32, records: &'a [u8], outcome: Outcome) -> &'a [u8] {
         if records.is_empty() {
             return records;
         }
         // A damaged leader may have the best copy, so it answers until another replica takes over.
         let may_answer = replicas.get(group).is_some_and(|replica| replica.is_leader()) || is_intact(replicas, group);
-        let room = if matches!(outcome, Outcome::Answer(_)) { self.output.room(group) } else { usize::MAX };
+        let (start_ns, spent_ns) = (self.clock.elapsed_ns(), self.spent_ns.entry(group).or_default());
+        let (room, end_ns) = match outcome {
+            Outcome::Answer(_) => (self.output.room(group), start_ns + STREAM_TIME_NS.saturating_sub(*spent_ns)),
+            Outcome::Refuse(_) => (usize::MAX, u64::MAX),
+        };
         let rest = replicas.update(group, |stream, effects| {
             let address = Address { account: stream.setup().account, watch: 0 };
             let (start, mut rest) = (effects.outgoing.len(), records);
-            while effects.outgoing.len() - start < room {
+            while effects.outgoing.len() - start < room && self.clock.elapsed_ns() < end_ns {
                 let Some(record) = take_record(&mut rest) else { break };
                 let answered = match outcome {
                     _ if record.reply.is_empty() => continue,
@@ -271,6 +294,7 @@ impl Responder {
             self.output.has_waiting |= !rest.is_empty();
             rest
         });
+        *spent_ns += self.clock.elapsed_ns() - start_ns;
         rest.unwrap_or_default()
     }
 }

@@ -213,6 +213,8 @@ impl SnapshotTransfers {
         self.incoming.remove(&group);
         let Some(replica) = replicas.get_mut(group) else { return Err("stream was removed".into()) };
         let (setup, config) = (replica.stream().setup().clone(), replica.stream().config().clone());
+        // The old stream must not write into the new directory.
+        replica.stream_mut().finish_checkpoint(true).transpose().map_err(|fault| fault.to_string())?;
         let files = self.dirs.replace(group).map_err(|error| error.to_string())?;
         let opened = Stream::open(setup, config, StreamFiles::Disk(files)).map_err(|damage| damage.to_string());
         let opened = opened.and_then(|(stream, _)| match stream.applied() == index {

@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 
-use natsfleet_streams::store::{BlockStorage, FileName, MemoryBlocks, StorageError};
+use natsfleet_streams::store::{BlockStorage, CheckpointWrites, FileName, MemoryBlocks, StorageError};
 
+use super::background::Background;
 use super::encryption::{fill_random, EncryptedFile, FileId, Keys};
 use super::erase_journal;
 use super::file_cache::{FileCache, FileKey};
+use super::page_cache::{self, Loads};
 use crate::sys::lock;
 
 const DIRECTORY_MODE: u32 = 0o700;
@@ -21,6 +23,8 @@ pub(super) const FILE_MODE: u32 = 0o600;
 /// A smaller read than this costs the same. A larger one would often decrypt a second frame.
 const AUTHENTICATED_READ_BYTES: usize = 256;
 const PAGE_BYTES: usize = 4 << 10;
+/// A block is written back in pieces of this size.
+const WRITEBACK_BYTES: u64 = 1 << 20;
 const TEMP_SUFFIX: &str = ".new";
 
 /// The storage backend of a stream.
@@ -53,6 +57,9 @@ pub(crate) struct BlockFiles {
     presence: Presence,
     /// Erased ranges of authenticated files. They are written by the next `sync`, because that takes a journal.
     erased: BTreeMap<FileName, Vec<Range<u64>>>,
+    /// Yields the checkpoint that is being written in the background.
+    checkpoint: Option<Receiver<CheckpointWrites>>,
+    loads: Loads,
 }
 
 fn to_storage_error(error: &io::Error) -> StorageError {
@@ -73,14 +80,6 @@ pub(crate) fn sync_directory(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Starts asynchronous writeback, so that a later fsync does not stall on many megabytes.
-fn start_writeback(file: &File, range: Range<u64>) {
-    let [Ok(offset), Ok(bytes)] = [range.start, range.end - range.start].map(libc::off64_t::try_from) else { return };
-    // SAFETY: the descriptor is open while `file` lives, and the call takes no pointers. Errors are left to the later
-    // fsync.
-    unsafe { libc::sync_file_range(file.as_raw_fd(), offset, bytes, libc::SYNC_FILE_RANGE_WRITE) };
-}
-
 /// Creates a directory and its parents with mode 0700.
 pub(crate) fn create_directory(directory: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory)
@@ -93,8 +92,11 @@ fn group_of(directory: &Path) -> u32 {
 }
 
 impl BlockFiles {
-    /// Opens the directory, creating it if necessary.
+    /// Opens the directory, creating it if necessary. A checkpoint that the stream is writing ends first, so the caller
+    /// may change or move its files.
     pub(crate) fn open(directory: PathBuf, keys: Keys, open: &Arc<Mutex<FileCache>>) -> io::Result<Self> {
+        let background = lock(open).background();
+        background.wait_for_checkpoint(group_of(&directory));
         create_directory(&directory)?;
         if let Some(parent) = directory.parent() {
             sync_directory(parent)?;
@@ -145,7 +147,13 @@ impl BlockFiles {
             is_writable: false,
             presence: Presence::Created,
             erased,
+            checkpoint: None,
+            loads: Loads::default(),
         }
+    }
+
+    fn background(&self) -> Arc<Background> {
+        lock(&self.open).background()
     }
 
     fn wrap(&self, file: File, name: FileName) -> io::Result<EncryptedFile> {
@@ -248,6 +256,8 @@ impl BlockFiles {
 
 impl Drop for BlockFiles {
     fn drop(&mut self) {
+        // The caller may go on to remove the directory.
+        self.take_performed(true);
         lock(&self.open).close_directory(self.number);
     }
 }
@@ -260,14 +270,17 @@ impl BlockStorage for BlockFiles {
             // A new header makes the old content unreadable, which must not happen before the new one is durable.
             return self.replace(name, bytes);
         }
-        self.with_file(name, true, |file| {
+        let written = self.with_file(name, true, |file| {
             if offset == 0 {
                 file.start_anew()?;
             }
-            let written = file.write(offset, bytes)?;
-            start_writeback(file.file(), written);
-            Ok(())
-        })
+            file.write(offset, bytes)
+        })?;
+        let [start, end] = [written.start, written.end].map(|position| position - position % WRITEBACK_BYTES);
+        if start < end {
+            self.background().start_writeback(self.directory.join(name.to_string()), start..end);
+        }
+        Ok(())
     }
 
     fn read(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
@@ -282,6 +295,23 @@ impl BlockStorage for BlockFiles {
         } else {
             PAGE_BYTES
         }
+    }
+
+    fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
+        let range = range.start..self.keys.file_bytes(range.end);
+        if let Some(is_done) = self.loads.poll(name, &range) {
+            return is_done;
+        }
+        // Opening an encrypted file reads its header.
+        let needs_header = self.keys.is_enabled() && !lock(&self.open).contains(FileKey(self.number, name));
+        // An error is left to the read.
+        if !needs_header && self.with_file(name, false, |file| page_cache::is_cached(file.file(), &range)) != Ok(false)
+        {
+            return true;
+        }
+        let (background, path) = (self.background(), self.directory.join(name.to_string()));
+        self.loads.start(&background, (name, path), range, needs_header);
+        false
     }
 
     fn salvage(&self, name: FileName, offset: u64, into: &mut [u8]) -> Result<(), StorageError> {
@@ -321,6 +351,32 @@ impl BlockStorage for BlockFiles {
         self.close_cached(name);
         // The other state file stays valid while one is overwritten.
         self.replace_file(name, bytes, matches!(name, FileName::State(_))).map_err(|error| to_storage_error(&error))
+    }
+
+    fn perform_later(&mut self, mut writes: CheckpointWrites) -> Option<CheckpointWrites> {
+        // Erasure rewrites frames that this thread may be reading. An error recurs when the caller writes.
+        if !self.erased.is_empty() || self.create_if_missing().is_err() {
+            return Some(writes);
+        }
+        writes.superseded_files().for_each(|name| self.close_cached(name));
+        let mut files = Self::read_only(self.directory.clone(), self.keys.clone());
+        files.is_writable = self.is_writable;
+        let (sender, receiver) = mpsc::sync_channel(1);
+        self.checkpoint = Some(receiver);
+        self.background().write_checkpoint(self.group, move || {
+            writes.perform(&mut files);
+            drop(files);
+            // The receiver is kept until it has the result.
+            let _sent = sender.send(writes);
+        });
+        None
+    }
+
+    fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
+        let receiver = self.checkpoint.as_ref()?;
+        let writes = if wait { receiver.recv().ok() } else { receiver.try_recv().ok() }?;
+        self.checkpoint = None;
+        Some(writes)
     }
 
     fn remove(&mut self, name: FileName) -> Result<(), StorageError> {
@@ -420,6 +476,27 @@ impl BlockStorage for StreamFiles {
         match self {
             Self::Memory(files) => files.list(),
             Self::Disk(files) => files.list(),
+        }
+    }
+
+    fn prefetch(&mut self, name: FileName, range: Range<u64>) -> bool {
+        match self {
+            Self::Memory(files) => files.prefetch(name, range),
+            Self::Disk(files) => files.prefetch(name, range),
+        }
+    }
+
+    fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {
+        match self {
+            Self::Memory(files) => files.perform_later(writes),
+            Self::Disk(files) => files.perform_later(writes),
+        }
+    }
+
+    fn take_performed(&mut self, wait: bool) -> Option<CheckpointWrites> {
+        match self {
+            Self::Memory(files) => files.take_performed(wait),
+            Self::Disk(files) => files.take_performed(wait),
         }
     }
 

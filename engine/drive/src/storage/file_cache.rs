@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use natsfleet_streams::store::FileName;
 
+use super::background::Background;
 use super::encryption::EncryptedFile;
 
 const CAPACITY_MAX: u64 = 4096;
@@ -21,12 +23,13 @@ struct Cached {
     last_used: u64,
 }
 
-/// An LRU cache of open files.
+/// An LRU cache of open files, and the threads that work on them.
 #[derive(Debug)]
 pub(crate) struct FileCache {
     files: BTreeMap<FileKey, Cached>,
     capacity: usize,
     clock: u64,
+    background: Arc<Background>,
 }
 
 impl Default for FileCache {
@@ -38,6 +41,7 @@ impl Default for FileCache {
             files: BTreeMap::new(),
             capacity: (limit.rlim_cur / LIMIT_DIVISOR).clamp(2, CAPACITY_MAX) as usize,
             clock: 0,
+            background: Arc::default(),
         }
     }
 }
@@ -47,6 +51,14 @@ impl FileCache {
     pub(crate) fn next_id(&mut self) -> u64 {
         self.clock += 1;
         self.clock
+    }
+
+    pub(super) fn background(&self) -> Arc<Background> {
+        Arc::clone(&self.background)
+    }
+
+    pub(super) fn contains(&self, key: FileKey) -> bool {
+        self.files.contains_key(&key)
     }
 
     /// Returns the cached file, calling `open` on a miss.

@@ -1,5 +1,6 @@
 //! The files of a store: WAL segments, stream blocks and checkpoints, and their encryption.
 
+mod background;
 pub(crate) mod block_files;
 pub(crate) mod directories;
 pub mod encryption;
@@ -7,7 +8,9 @@ mod erase_journal;
 pub(crate) mod file_cache;
 pub(crate) mod latency;
 pub mod offline;
+mod page_cache;
 pub(crate) mod reserve;
 pub(crate) mod stamp;
+mod task_pool;
 pub(crate) mod wal;
 pub mod wal_files;

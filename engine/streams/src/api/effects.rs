@@ -13,6 +13,10 @@ use super::ApiError;
 pub struct Effects {
     /// Messages for the forwarding thread, in the format of [`natsfleet_core::role_link::stream_output`].
     pub outgoing: Vec<u8>,
+    /// The size of the earlier output that waits for the router. The caller sets it, and backlogs are paced by it.
+    pub queued_bytes: usize,
+    /// A consumer waits for `queued_bytes` to fall.
+    pub awaits_queue: bool,
     /// Records for the stream's next entry ([`crate::entry::EntryBuilder::push_records`]). Only the leader produces
     /// them.
     pub propose: Vec<u8>,

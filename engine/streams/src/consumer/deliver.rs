@@ -9,9 +9,6 @@ use crate::api::Address;
 use crate::encoding::headers::{push_line, push_number, push_with};
 use crate::store::{BlockStorage, Store};
 
-/// Bytes that a consumer may send before yielding to the others.
-const DELIVERY_BUDGET_BYTES: usize = 512 << 10;
-
 /// Result of looking for the next message.
 enum Next {
     /// A stream sequence, and whether it is a redelivery.
@@ -28,18 +25,23 @@ enum Next {
 const READ_RETRY_NS: i64 = 250_000_000;
 
 impl Consumer {
-    /// Delivers messages up to the byte budget. Returns true if more may be ready.
+    /// Delivers messages up to the consumer's allowance. Returns true if more may be ready.
     pub(crate) fn deliver<B: BlockStorage>(&mut self, ctx: &mut ConsumerContext<'_, B>) -> bool {
         if std::mem::take(&mut self.leader.lost_pending) {
             self.leader.acked_ns = ctx.now_ns;
             self.record_deliveries(ctx.out); // the ack floor moves only past recorded deliveries
         }
-        let end = ctx.out.outgoing.len() + DELIVERY_BUDGET_BYTES;
-        while self.deliver_one(ctx) {
-            if ctx.out.outgoing.len() >= end {
-                return true;
+        let mut allowance = self.leader.pacing.begin(ctx.store.totals().last_seq, ctx.out.queued_bytes, ctx.now_ns);
+        while self.leader.pacing.allows(&allowance) {
+            let start = ctx.out.outgoing.len();
+            if !self.deliver_one(ctx) {
+                return false;
             }
+            self.leader.pacing.spend(&mut allowance, ctx.out.outgoing.len() - start);
         }
+        let Some(retry_ns) = self.leader.pacing.interrupt(ctx.now_ns) else { return true };
+        self.leader.wake_ns = self.leader.wake_ns.max(retry_ns);
+        ctx.out.awaits_queue = true;
         false
     }
 
@@ -72,6 +74,10 @@ impl Consumer {
                 return false;
             }
         };
+        if let Some(retry_ns) = self.leader.pacing.await_disk(seq, ctx.store, ctx.now_ns) {
+            self.leader.wake_ns = retry_ns;
+            return false;
+        }
         if self.config.replay_policy == ReplayPolicy::Original && !is_redelivery && !self.is_replay_due(seq, ctx) {
             return false;
         }

@@ -177,7 +177,11 @@ impl Consumer {
             return Some("a flow control request is not answered");
         }
         if self.leader.wake_ns > now_ns {
-            return Some("rate_limit_bps or the replay policy delays the next message");
+            return self
+                .leader
+                .pacing
+                .wait_reason()
+                .or(Some("rate_limit_bps or the replay policy delays the next message"));
         }
         if self.is_at_max_ack_pending()
             && self.leader.redeliveries.is_empty()

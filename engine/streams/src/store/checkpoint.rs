@@ -63,73 +63,18 @@ impl<B: BlockStorage> Store<B> {
         store.take_unavailable().map_or(Ok((store, opened)), Err)
     }
 
-    /// Writes a checkpoint that includes the caller's `extra`, replacing the older of the two.
-    pub fn checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
-        match self.options.in_memory {
-            true => Ok(()),
-            false => self.write_checkpoint(extra),
-        }
-    }
-
-    pub(super) fn write_checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
-        self.flush();
-        self.compact();
-        if let Some(error) = &self.write_error {
-            return Err(error.clone());
-        }
-        let sealed = if self.has_active_block { self.segments.len() - 1 } else { self.segments.len() };
-        for segment in self.segments.iter_mut().take(sealed).filter(|s| !s.indexed && s.sparse.is_none()) {
-            let index = FileName::Index(segment.block);
-            self.blocks.replace(index, &encode_index(segment))?;
-            segment.indexed = true;
-            // Cancel the pending deletion of a same-named index left by a crash.
-            self.obsolete.retain(|(name, _)| *name != index);
-        }
-        self.sync_blocks()?;
-        if self.compress {
-            self.compress_full_blocks()?;
-        }
+    /// Returns the next state file, which includes the caller's `extra`.
+    pub(super) fn encode_state(&self, extra: &[u8]) -> Vec<u8> {
         let mut image = MAGIC.to_vec();
         image.extend_from_slice(&self.checkpoints.to_le_bytes());
         self.save(&mut image);
         push_string(&mut image, extra);
         image.extend_from_slice(&crc32c::crc32c(&image).to_le_bytes());
-        self.blocks.replace(FileName::State((self.checkpoints % 2) as u8), &image)?;
-        self.checkpoints += 1;
-        if self.exports > 0 {
-            return Ok(());
-        }
-        let obsolete = std::mem::take(&mut self.obsolete);
-        for (name, since) in obsolete {
-            if since + 2 > self.checkpoints || self.blocks.remove(name).is_err() {
-                self.obsolete.push((name, since));
-            } else if let FileName::Compressed(block) = name {
-                self.compressed.remove(&block);
-            }
-        }
-        Ok(())
-    }
-
-    /// Fsyncs the dirty blocks.
-    ///
-    /// After a failed fsync, data may never reach the disk even if a later one succeeds, so such a block is rewritten
-    /// first.
-    fn sync_blocks(&mut self) -> Result<(), StorageError> {
-        while let Some(&block) = self.dirty.last() {
-            if self.segments.iter().any(|segment| segment.block == block) {
-                if self.sync_failed.contains(&block) {
-                    self.rewrite_block(block)?;
-                }
-                self.blocks.sync(FileName::Block(block)).inspect_err(|_| self.sync_failed.push(block))?;
-            }
-            self.sync_failed.retain(|&other| other != block);
-            self.dirty.pop();
-        }
-        Ok(())
+        image
     }
 
     /// Reads a block and writes it back. Fails if a record is already lost and survives only in the WAL.
-    fn rewrite_block(&mut self, block: u64) -> Result<(), StorageError> {
+    pub(super) fn rewrite_block(&mut self, block: u64) -> Result<(), StorageError> {
         let Some(segment) = self.segments.iter().find(|segment| segment.block == block) else { return Ok(()) };
         let mut bytes = vec![0; segment.end as usize];
         self.blocks.salvage(FileName::Block(block), 0, &mut bytes)?;
@@ -333,7 +278,7 @@ impl<B: BlockStorage> Store<B> {
     }
 
     /// Merges mostly empty blocks.
-    fn compact(&mut self) {
+    pub(super) fn compact(&mut self) {
         for _ in 0..compact::RUNS_MAX {
             if self.write_error.is_some() || !self.compact_once() {
                 return;
@@ -365,7 +310,7 @@ fn save_segment(segment: &Segment, out: &mut Vec<u8>) {
     }
 }
 
-fn encode_index(segment: &Segment) -> Vec<u8> {
+pub(super) fn encode_index(segment: &Segment) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(segment.slots() * 8 + 4);
     for list in [&segment.subjects, &segment.offsets] {
         push_numbers(&mut bytes, list.iter().map(|number| number.to_le_bytes()));

@@ -107,8 +107,9 @@ impl<B: BlockStorage> Store<B> {
     pub(super) fn compress_full_blocks(&mut self) -> Result<(), StorageError> {
         let full = self.segments.len() - usize::from(self.has_active_block && !self.segments.is_empty());
         let plain = self.segments.iter().take(full).filter(|segment| segment.end as usize > BLOCK_HEADER_BYTES);
-        let plain =
-            plain.map(|segment| (segment.block, segment.end)).filter(|(block, _)| !self.compressed.contains(block));
+        // The next checkpoint fsyncs a dirty block, and so needs its file.
+        let is_due = |block: &u64| !self.compressed.contains(block) && !self.dirty.contains(block);
+        let plain = plain.map(|segment| (segment.block, segment.end)).filter(|(block, _)| is_due(block));
         let next: Vec<(u64, u32)> = plain.take(BLOCKS_PER_CHECKPOINT).collect();
         for (block, end) in next {
             let mut bytes = vec![0; end as usize];

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
+
+use super::CheckpointWrites;
 
 /// Identifies one of a stream's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -81,6 +84,11 @@ pub trait BlockStorage {
     fn read_bytes_min(&self) -> usize {
         4 << 10
     }
+    /// Returns whether `read` can serve a range without waiting for the disk. If not, starts loading it. A caller that
+    /// keeps asking gets true in the end, also for a range that cannot be read.
+    fn prefetch(&mut self, _name: FileName, _range: Range<u64>) -> bool {
+        true
+    }
     /// Like `read`, for a range that may contain damage. Storage that detects the damage returns unspecified bytes for
     /// it instead of an error, so the records must be verified before they are used.
     fn salvage(&self, name: FileName, offset: u64, buffer: &mut [u8]) -> Result<(), StorageError> {
@@ -94,6 +102,14 @@ pub trait BlockStorage {
     fn sync(&mut self, name: FileName) -> Result<(), StorageError>;
     /// Atomically and durably replaces the whole file.
     fn replace(&mut self, name: FileName, bytes: &[u8]) -> Result<(), StorageError>;
+    /// Has `writes` performed on another thread, or returns them for the caller to perform.
+    fn perform_later(&mut self, writes: CheckpointWrites) -> Option<CheckpointWrites> {
+        Some(writes)
+    }
+    /// Returns the writes that `perform_later` accepted once they are performed, and waits for that if `wait` is set.
+    fn take_performed(&mut self, _wait: bool) -> Option<CheckpointWrites> {
+        None
+    }
     /// Removes the file. A missing file is not an error.
     fn remove(&mut self, name: FileName) -> Result<(), StorageError>;
     /// All files with their lengths.

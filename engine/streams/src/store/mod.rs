@@ -9,12 +9,14 @@
 
 mod cache;
 mod checkpoint;
+mod checkpoint_writes;
 mod compact;
 mod compression;
 mod export;
 mod files;
 mod filter;
 mod lookup;
+mod prefetch;
 mod record;
 mod segment;
 mod subjects;
@@ -25,9 +27,11 @@ mod tests;
 use std::collections::{BTreeSet, VecDeque};
 
 pub use checkpoint::{check_versions, OpenResult};
+pub use checkpoint_writes::CheckpointWrites;
 pub use export::{import, Export};
 pub use files::{BlockStorage, FileName, MemoryBlocks, StorageError};
 pub use filter::Filter;
+pub use prefetch::ReadWindow;
 pub use record::Message;
 pub use subjects::{Subject, SubjectId};
 
@@ -98,6 +102,8 @@ pub struct Store<B: BlockStorage> {
     dirty: Vec<u64>,
     sync_failed: Vec<u64>,
     checkpoints: u64,
+    /// The storage is writing the last checkpoint in the background.
+    is_checkpointing: bool,
     /// Exports in progress. No file is deleted while there is one.
     exports: u32,
     write_error: Option<StorageError>,
@@ -126,6 +132,7 @@ impl<B: BlockStorage> Store<B> {
             dirty: Vec::new(),
             sync_failed: Vec::new(),
             checkpoints: 0,
+            is_checkpointing: false,
             exports: 0,
             write_error: None,
             lost: Vec::new(),
@@ -258,9 +265,9 @@ impl<B: BlockStorage> Store<B> {
                     && seq - segment.end_seq() <= GAP_MAX
             });
         if !fits {
-            self.seal();
+            let spare = self.seal();
             self.segments.push_back(Segment::new(self.next_block, seq, time_ns));
-            self.tail = Tail::open(self.next_block);
+            self.tail = spare.reopen(self.next_block);
             self.next_block += 1;
             self.has_active_block = true;
         }
@@ -271,21 +278,21 @@ impl<B: BlockStorage> Store<B> {
         }
     }
 
-    /// Flushes and closes the active block.
-    fn seal(&mut self) {
+    /// Flushes and closes the active block. Returns a buffer for the next one.
+    fn seal(&mut self) -> Tail {
         if !self.has_active_block {
-            return;
+            return Tail::default();
         }
         self.flush();
         self.has_active_block = false;
-        let tail = std::mem::take(&mut self.tail);
         if self.write_error.is_some() {
-            self.unwritten_tails.push(tail);
+            self.unwritten_tails.push(std::mem::take(&mut self.tail));
         }
         if let Some(segment) = self.segments.back_mut() {
             segment.shrink();
         }
         self.trim_segment(self.segments.len().saturating_sub(1));
+        std::mem::take(&mut self.tail)
     }
 
     /// Writes buffered records to their block files.
@@ -297,6 +304,7 @@ impl<B: BlockStorage> Store<B> {
                 self.write_error = Some(error);
                 return;
             }
+            self.dirty.push(tail.block);
         }
         if !self.has_active_block {
             return;

@@ -1,5 +1,7 @@
 //! Store tests, including a comparison with a map-based model.
 
+mod background;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

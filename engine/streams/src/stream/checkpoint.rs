@@ -110,12 +110,42 @@ impl<B: BlockStorage> Stream<B> {
     /// previous checkpoint's index, which remains the fallback for corruption. Call twice to release an idle stream's
     /// whole log.
     pub fn checkpoint(&mut self) -> Result<u64, StorageError> {
+        let extra = self.begin_checkpoint()?;
+        self.contents.store_mut().checkpoint(&extra)?;
+        Ok(self.log.record_checkpoint())
+    }
+
+    /// Like [`Stream::checkpoint`], but returns `None` if the storage continues in the background. The stream stays in
+    /// use, and the result comes from [`Stream::finish_checkpoint`].
+    pub fn start_checkpoint(&mut self) -> Option<Result<u64, StorageError>> {
+        let written = match self.begin_checkpoint() {
+            Ok(extra) => self.contents.store_mut().start_checkpoint(&extra)?,
+            Err(error) => Err(error),
+        };
+        Some(written.map(|()| self.log.record_checkpoint()))
+    }
+
+    /// Returns whether a checkpoint was started and not finished. Another checkpoint or an export finishes it.
+    pub fn is_checkpointing(&self) -> bool {
+        self.contents.store().is_checkpointing()
+    }
+
+    /// Returns the result of the started checkpoint. Returns `None` if there is none, or if it is still being written
+    /// and `wait` is not set.
+    pub fn finish_checkpoint(&mut self, wait: bool) -> Option<Result<u64, StorageError>> {
+        let written = self.contents.store_mut().finish_checkpoint(wait)?;
+        Some(written.map(|()| self.log.record_checkpoint()))
+    }
+
+    /// Returns the part of a checkpoint that is not the store's.
+    fn begin_checkpoint(&mut self) -> Result<Vec<u8>, StorageError> {
+        self.finish_checkpoint(true).transpose()?;
+        self.log.begin_checkpoint();
+        self.contents.store_mut().set_compression(self.env.config().compression == "s2");
+        self.contents.store_mut().drop_caches();
         let mut extra = Vec::new();
         self.save(&mut extra);
-        self.contents.store_mut().set_compression(self.env.config().compression == "s2");
-        self.contents.store_mut().checkpoint(&extra)?;
-        self.contents.store_mut().drop_caches();
-        Ok(self.log.record_checkpoint())
+        Ok(extra)
     }
 
     /// Estimates the bytes that a checkpoint writes, for weighing it against log growth.

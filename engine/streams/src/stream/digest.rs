@@ -43,5 +43,9 @@ pub(super) fn hash_content(contents: &mut Contents<impl BlockStorage>, entry: u6
         next = contents.store().next_from(seq + 1);
     }
     contents.store_mut().drop_caches();
+    if let Some(seq) = next {
+        // The next request then does not wait for the disk.
+        contents.store_mut().load_from(seq, RANGE_BYTES as u32);
+    }
     Some(Digest { entry, hash, from, next: next.unwrap_or(totals.last_seq + 1), is_last: next.is_none() })
 }

@@ -11,6 +11,8 @@ pub(super) struct LogProgress {
     applied: u64,
     /// Log index of the last checkpoint.
     checkpointed: u64,
+    /// Log index of the checkpoint that is being written.
+    checkpointing: u64,
     hash: u64,
     digest: Option<Digest>,
 }
@@ -45,9 +47,14 @@ impl LogProgress {
         }
     }
 
-    /// Records a checkpoint at the applied index, and returns the index of the previous one.
+    /// Notes that a checkpoint is taken at the applied index.
+    pub(super) fn begin_checkpoint(&mut self) {
+        self.checkpointing = self.applied;
+    }
+
+    /// Records that the checkpoint is durable, and returns the index of the previous one.
     pub(super) fn record_checkpoint(&mut self) -> u64 {
-        std::mem::replace(&mut self.checkpointed, self.applied)
+        std::mem::replace(&mut self.checkpointed, self.checkpointing)
     }
 
     pub(super) fn save(&self, out: &mut Vec<u8>) {
@@ -57,6 +64,6 @@ impl LogProgress {
 
     pub(super) fn restore(rest: &mut Reader<'_>) -> Option<Self> {
         let (applied, hash) = (rest.u64()?, rest.u64()?);
-        Some(Self { applied, checkpointed: applied, hash, digest: None })
+        Some(Self { applied, checkpointed: applied, checkpointing: applied, hash, digest: None })
     }
 }

@@ -3,6 +3,7 @@
 //! It also advances the clock, so a slow disk or a busy machine cannot cause an election or a timeout.
 
 mod catch_up;
+mod checkpoints;
 mod direct_gets;
 
 use std::fs;
@@ -154,6 +155,7 @@ impl Cluster {
         for member in &mut self.members {
             let Some(worker) = &mut member.worker else { continue };
             worker.run_once(Some(Duration::ZERO));
+            worker.checkpoints.finish_running(&mut worker.raft, &mut worker.replicas, true);
             member.events.extend(member.outbox.take(usize::MAX));
             for buffer in member.exchange.take_outgoing() {
                 for message in decode_messages(&buffer) {

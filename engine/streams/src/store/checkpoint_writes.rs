@@ -1,0 +1,158 @@
+//! Writes a checkpoint in three steps, so that the slow one can run on another thread (ADR-0041).
+//!
+//! The store encodes the checkpoint into [`CheckpointWrites`], the storage performs them, and the store takes the
+//! outcome. The store stays in use meanwhile, but has only one checkpoint in progress.
+
+use super::checkpoint::encode_index;
+use super::files::{BlockStorage, FileName, StorageError};
+use super::Store;
+
+/// The file operations of one checkpoint. Indexes and blocks leave their lists as they become durable.
+#[derive(Debug)]
+pub struct CheckpointWrites {
+    indexes: Vec<(u64, Vec<u8>)>,
+    /// The blocks to fsync.
+    blocks: Vec<u64>,
+    state: FileName,
+    image: Vec<u8>,
+    /// Files that neither checkpoint refers to once the state file is written, as in `Store::obsolete`.
+    obsolete: Vec<(FileName, u64)>,
+    removed: Vec<FileName>,
+    result: Result<(), StorageError>,
+}
+
+impl CheckpointWrites {
+    /// Returns the files that are replaced or removed.
+    pub fn superseded_files(&self) -> impl Iterator<Item = FileName> + '_ {
+        let indexes = self.indexes.iter().map(|(block, _)| FileName::Index(*block));
+        indexes.chain([self.state]).chain(self.obsolete.iter().map(|(name, _)| *name))
+    }
+
+    /// Performs the operations and records how far they got.
+    pub fn perform(&mut self, files: &mut impl BlockStorage) {
+        self.result = self.write(files);
+        if self.result.is_ok() {
+            self.obsolete.retain(|&(name, _)| files.remove(name).map(|()| self.removed.push(name)).is_err());
+        }
+    }
+
+    /// The state file comes last, because it refers to the others.
+    fn write(&mut self, files: &mut impl BlockStorage) -> Result<(), StorageError> {
+        while let Some((block, index)) = self.indexes.last() {
+            files.replace(FileName::Index(*block), index)?;
+            self.indexes.pop();
+        }
+        while let Some(&block) = self.blocks.last() {
+            files.sync(FileName::Block(block))?;
+            self.blocks.pop();
+        }
+        files.replace(self.state, &self.image)
+    }
+
+    /// Returns the block whose fsync failed.
+    fn failed_block(&self) -> Option<u64> {
+        self.blocks.last().copied().filter(|_| self.indexes.is_empty())
+    }
+}
+
+impl<B: BlockStorage> Store<B> {
+    /// Writes a checkpoint that includes the caller's `extra`, replacing the older of the two.
+    pub fn checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
+        match self.options.in_memory {
+            true => Ok(()),
+            false => self.write_checkpoint(extra),
+        }
+    }
+
+    pub(super) fn write_checkpoint(&mut self, extra: &[u8]) -> Result<(), StorageError> {
+        let mut writes = self.prepare_checkpoint(extra)?;
+        writes.perform(&mut self.blocks);
+        self.complete_checkpoint(writes)
+    }
+
+    /// Like [`Store::checkpoint`], but returns `None` if the storage continues in the background. The result then comes
+    /// from [`Store::finish_checkpoint`].
+    pub fn start_checkpoint(&mut self, extra: &[u8]) -> Option<Result<(), StorageError>> {
+        if self.options.in_memory {
+            return Some(Ok(()));
+        }
+        let writes = match self.prepare_checkpoint(extra) {
+            Ok(writes) => writes,
+            Err(error) => return Some(Err(error)),
+        };
+        let Some(mut writes) = self.blocks.perform_later(writes) else {
+            self.is_checkpointing = true;
+            return None;
+        };
+        writes.perform(&mut self.blocks);
+        Some(self.complete_checkpoint(writes))
+    }
+
+    /// Returns whether a checkpoint was started and not finished.
+    pub fn is_checkpointing(&self) -> bool {
+        self.is_checkpointing
+    }
+
+    /// Returns the result of the started checkpoint. Returns `None` if there is none, or if it is still being written
+    /// and `wait` is not set.
+    pub fn finish_checkpoint(&mut self, wait: bool) -> Option<Result<(), StorageError>> {
+        let writes = self.blocks.take_performed(wait)?;
+        self.is_checkpointing = false;
+        Some(self.complete_checkpoint(writes))
+    }
+
+    /// Encodes a checkpoint. The store counts it as written until `complete_checkpoint` finds otherwise, so a file that
+    /// becomes obsolete meanwhile outlives two further checkpoints.
+    fn prepare_checkpoint(&mut self, extra: &[u8]) -> Result<CheckpointWrites, StorageError> {
+        self.finish_checkpoint(true).transpose()?;
+        self.flush();
+        self.compact();
+        if let Some(error) = &self.write_error {
+            return Err(error.clone());
+        }
+        self.dirty.sort_unstable();
+        self.dirty.dedup();
+        self.dirty.retain(|&block| self.segments.iter().rev().any(|segment| segment.block == block));
+        // After a failed fsync, data may never reach the disk even if a later one succeeds.
+        for block in self.sync_failed.clone() {
+            self.rewrite_block(block)?;
+        }
+        let sealed = self.segments.len() - usize::from(self.has_active_block);
+        let mut indexes = Vec::new();
+        for segment in self.segments.iter_mut().take(sealed).filter(|s| !s.indexed && s.sparse.is_none()) {
+            indexes.push((segment.block, encode_index(segment)));
+            segment.indexed = true;
+            // Cancel the pending deletion of a same-named index left by a crash.
+            self.obsolete.retain(|(name, _)| *name != FileName::Index(segment.block));
+        }
+        let (state, image) = (FileName::State((self.checkpoints % 2) as u8), self.encode_state(extra));
+        self.checkpoints += 1;
+        let is_unreferenced = |(_, since): &(FileName, u64)| self.exports == 0 && since + 2 <= self.checkpoints;
+        let (obsolete, kept) = std::mem::take(&mut self.obsolete).into_iter().partition(is_unreferenced);
+        self.obsolete = kept;
+        let blocks = std::mem::take(&mut self.dirty);
+        Ok(CheckpointWrites { indexes, blocks, state, image, obsolete, removed: Vec::new(), result: Ok(()) })
+    }
+
+    /// Leaves what was not performed to the next checkpoint.
+    fn complete_checkpoint(&mut self, writes: CheckpointWrites) -> Result<(), StorageError> {
+        let failed = writes.failed_block();
+        self.sync_failed.retain(|block| writes.blocks.contains(block) && Some(*block) != failed);
+        self.sync_failed.extend(failed);
+        self.dirty.extend(writes.blocks);
+        self.obsolete.extend(writes.obsolete);
+        for (block, _) in writes.indexes {
+            self.segments.iter_mut().filter(|segment| segment.block == block).for_each(|s| s.indexed = false);
+        }
+        for name in writes.removed {
+            if let FileName::Compressed(block) = name {
+                self.compressed.remove(&block);
+            }
+        }
+        writes.result.inspect_err(|_| self.checkpoints -= 1)?;
+        match self.compress {
+            true => self.compress_full_blocks(),
+            false => Ok(()),
+        }
+    }
+}

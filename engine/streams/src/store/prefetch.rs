@@ -1,0 +1,90 @@
+//! Lets a reader find out whether a message can be read without waiting for the disk, and loads messages ahead of it.
+
+use std::ops::Range;
+
+use super::files::{BlockStorage, FileName};
+use super::segment::Segment;
+use super::Store;
+
+/// The range that is checked at once. It doubles while a reader moves forward without large gaps.
+const WINDOW_BYTES_MIN: u32 = 4 << 10;
+const WINDOW_BYTES_MAX: u32 = 1 << 20;
+/// A reader with a window of this size has the following one loaded for it.
+const READ_AHEAD_FROM_BYTES: u32 = 64 << 10;
+
+/// What one reader knows about the messages before it.
+#[derive(Debug, Default)]
+pub struct ReadWindow {
+    /// Sequences that were found in memory.
+    loaded: Range<u64>,
+    /// The sequence that is being loaded, or 0.
+    awaited: u64,
+    bytes: u32,
+}
+
+impl ReadWindow {
+    /// Adapts the size to the gap before `seq`. It stays the same while the reader waits.
+    fn resize(&mut self, seq: u64) {
+        if self.awaited != seq {
+            let Range { start, end } = self.loaded;
+            let is_near = seq >= end && seq - end <= end - start;
+            self.bytes = if is_near { self.bytes * 2 } else { 0 }.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
+        }
+    }
+}
+
+impl<B: BlockStorage> Store<B> {
+    /// Returns whether [`Store::message`] can read `seq` from memory. If not, the message is being loaded, and the
+    /// reader should ask again soon. This is a hint: a read always works, at worst by waiting for the disk.
+    #[inline]
+    pub fn prefetch(&mut self, seq: u64, window: &mut ReadWindow) -> bool {
+        window.loaded.contains(&seq) || self.move_window(seq, window)
+    }
+
+    fn move_window(&mut self, seq: u64, window: &mut ReadWindow) -> bool {
+        window.resize(seq);
+        let Some(end) = self.load(seq, window.bytes) else {
+            window.awaited = seq;
+            return false;
+        };
+        (window.loaded, window.awaited) = (seq..end, 0);
+        if window.bytes >= READ_AHEAD_FROM_BYTES {
+            self.load_from(end, (window.bytes * 2).min(WINDOW_BYTES_MAX));
+        }
+        true
+    }
+
+    /// Starts loading about `bytes` of messages from `seq` on, as far as they are in one block.
+    pub(crate) fn load_from(&mut self, seq: u64, bytes: u32) {
+        if let Some(seq) = self.next_from(seq) {
+            self.load(seq, bytes);
+        }
+    }
+
+    /// Returns the sequence after about `bytes` of messages from `seq` on, or `None` if they are being loaded.
+    fn load(&mut self, seq: u64, bytes: u32) -> Option<u64> {
+        let located = self.locate(seq).and_then(|(at, slot)| Some((self.segments.get(at)?, slot)));
+        let Some((segment, slot)) = located else { return Some(seq + 1) };
+        let (offset, length) = segment.extent(slot);
+        if self.tail.get(segment.block, u64::from(offset), length as usize).is_some() {
+            return Some(segment.end_seq());
+        }
+        let (last, range) = window_of(segment, slot, bytes);
+        let is_loaded = match self.compressed.contains(&segment.block) {
+            // Only the file's header tells where a message is.
+            true => self.blocks.prefetch(FileName::Compressed(segment.block), 0..u64::from(segment.end)),
+            false => self.blocks.prefetch(FileName::Block(segment.block), range),
+        };
+        is_loaded.then(|| segment.seq(last) + 1)
+    }
+}
+
+/// Returns the last slot that starts within `bytes` of `slot`, and the part of the block from one to the other.
+fn window_of(segment: &Segment, slot: usize, bytes: u32) -> (usize, Range<u64>) {
+    let (start, _) = segment.extent(slot);
+    let later = segment.offsets.get(slot + 1..).unwrap_or(&[]);
+    let last = slot + later.partition_point(|&offset| offset < start.saturating_add(bytes));
+    let (offset, length) = segment.extent(last);
+    // Verifying a record takes the chain value before it.
+    (last, u64::from(start.saturating_sub(4))..u64::from(offset + length))
+}
