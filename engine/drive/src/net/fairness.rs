@@ -23,6 +23,9 @@ const READ_BYTES_MAX: usize = 512 << 10;
 const READ_GROWTH: usize = 8;
 /// Minimum read size in a time slice.
 const SLICE_BYTES_MIN: usize = 2 << 10;
+/// The same for the link to the jetstream_node. Responses to interactive clients arrive on it behind deliveries, so
+/// small reads would delay those clients.
+const LINK_SLICE_BYTES_MIN: usize = 128 << 10;
 
 /// The adaptive read size of one connection.
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +57,11 @@ impl ReadBudget {
         let limit = if self.has_large_payloads { BLOCK_BYTES } else { READ_BYTES_MAX };
         let slice_bytes = if time_sliced && self.busy { self.slice_bytes } else { limit };
         self.read_bytes.min(limit).min(slice_bytes)
+    }
+
+    /// Applies the minimum slice of the link to the jetstream_node.
+    pub(crate) fn widen_for_link(&mut self) {
+        self.slice_bytes = self.slice_bytes.max(LINK_SLICE_BYTES_MIN);
     }
 
     /// Estimates the payload size from `count` new bytes and the connection's total message count.
@@ -127,6 +135,8 @@ mod tests {
         assert!(budget.busy && budget.slice_bytes == (256 << 10) / 10);
         budget.record_read(4096, 4096, 100 * SLICE_NS);
         assert_eq!(budget.slice_bytes, SLICE_BYTES_MIN);
+        budget.widen_for_link();
+        assert_eq!(budget.read_size(true), LINK_SLICE_BYTES_MIN);
         budget.record_read(100, 4096, 2 * SLICE_NS);
         assert!(budget.busy);
         budget.record_read(100, 4096, 1);
