@@ -18,6 +18,11 @@ impl Engine {
         self.router.router_pending(&self.conns)
     }
 
+    /// Returns the slot of the role link to the router.
+    pub fn router_slot(&self) -> Option<u32> {
+        self.router.subscriber()
+    }
+
     /// Subscribes, or re-advertises a draining subscription. Returns false for an invalid subject.
     pub fn subscribe_streams(&mut self, account: u32, subject: &[u8], queue: Option<&[u8]>, tag: u64) -> bool {
         let sid = build_sid(account, subject, tag);

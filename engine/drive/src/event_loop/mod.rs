@@ -381,7 +381,9 @@ impl EventLoop {
         io.budget.record_messages(count, messages);
         io.budget.record_read(count, requested, duration_ns);
         // JetStream clients are already counted on their own connections.
-        if !self.engine.conn(slot).is_some_and(|conn| conn.is_jetstream_link()) {
+        if self.engine.conn(slot).is_some_and(|conn| conn.is_jetstream_link()) {
+            io.budget.widen_for_link();
+        } else {
             self.scheduler.record_read(slot, count, &io.budget, self.now_ns);
         }
     }

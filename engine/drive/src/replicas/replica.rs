@@ -178,6 +178,17 @@ impl Replica {
             release_reserve();
             (written, self.has_used_reserve) = (self.stream.checkpoint(), true);
         }
+        self.on_checkpoint_written(written)
+    }
+
+    /// Starts a checkpoint. Returns `None` if it is being written in the background.
+    pub(crate) fn start_checkpoint(&mut self) -> Option<Result<u64, StorageError>> {
+        self.logged_bytes = 0;
+        self.stream.start_checkpoint()
+    }
+
+    /// Records the result of a checkpoint.
+    pub(crate) fn on_checkpoint_written(&mut self, written: Result<u64, StorageError>) -> CheckpointOutcome {
         match written {
             Ok(index) => {
                 (self.checkpoint_failed, self.has_used_reserve, self.released_to) = (false, false, index);

@@ -412,6 +412,16 @@ impl Replicas {
                 exchange.wake_forwarder();
             }
         }
+        self.measure_output(exchange);
+        if std::mem::take(&mut self.effects.awaits_queue) {
+            // The forwarding thread does not notice when the router reads from the socket.
+            exchange.wake_forwarder();
+        }
         self.events.wake();
+    }
+
+    /// Tells the consumers how much output waits for the router.
+    pub(crate) fn measure_output(&mut self, exchange: &Exchange) {
+        self.effects.queued_bytes = exchange.queued_output_bytes();
     }
 }

@@ -11,6 +11,7 @@ mod deliver;
 mod dispatch;
 mod handlers;
 mod info;
+mod pacing;
 mod pending;
 mod position;
 mod priority_groups;
@@ -91,6 +92,7 @@ struct LeaderState {
     waiting: WaitQueue,
     requests: u32,
     push: PushState,
+    pacing: pacing::Pacing,
     pin: Option<Pin>,
     /// The last search for a receiver found no message to deliver up to this sequence.
     scanned_to: u64,

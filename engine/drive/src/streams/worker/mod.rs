@@ -181,6 +181,7 @@ impl StreamWorker {
     fn run_once(&mut self, timeout: Option<Duration>) {
         let inbox = self.exchange.take(timeout);
         self.replicas.read_clock();
+        self.replicas.measure_output(&self.exchange);
         if inbox.stop {
             self.state = State::Stopping;
         }
@@ -188,9 +189,7 @@ impl StreamWorker {
             // Publishers can fill the next batch while this one is written.
             self.exchange.wake_forwarder();
         }
-        if !self.exchange.has_output_backlog() {
-            self.direct_gets.renew_output();
-        }
+        self.direct_gets.renew(self.exchange.has_output_backlog());
         for messages in inbox.intake {
             self.dispatch(&messages);
             self.exchange.recycle(messages);
