@@ -6,13 +6,14 @@
 //!
 //! The stream worker is a second thread, which owns the WAL and the streams. Its handle is `streams::Streams`.
 //!
-//! In each row, a module imports only those to its right. Both rows use `exchange` and `sys`.
+//! In each row, a module imports only those to its right. Both rows use `exchange`, `allocator` and `sys`.
 //!
 //! ```text
 //! forwarding thread   forwarder > event_loop > net > transport > tls
 //! stream worker       streams > maintenance > replication > replicas > storage
 //! ```
 
+mod allocator;
 mod api_reads;
 mod clock;
 mod event_loop;
@@ -29,6 +30,7 @@ mod sys;
 pub mod tls;
 mod transport;
 
+pub use allocator::CachingAllocator;
 pub use event_loop::EventLoop;
 pub use forwarder::{Forwarder, StoppedError};
 pub use manual::{FeedStatus, ManualDriver, Output};

@@ -157,6 +157,17 @@ pub fn receive(fd: RawFd, into: &mut [u8]) -> io::Result<usize> {
     }
 }
 
+/// Like `receive`, but appends up to `bytes` to `into`.
+pub fn receive_appending(fd: RawFd, into: &mut Vec<u8>, bytes: usize) -> io::Result<usize> {
+    into.reserve(bytes);
+    // SAFETY: the kernel writes at most `bytes` bytes into spare capacity of at least that size.
+    let count = unsafe { libc::recv(fd, into.spare_capacity_mut().as_mut_ptr().cast(), bytes, libc::MSG_DONTWAIT) };
+    let count = usize::try_from(count).map_err(|_| io::Error::last_os_error())?;
+    // SAFETY: the kernel has initialized `count` bytes of the spare capacity.
+    unsafe { into.set_len(into.len() + count) };
+    Ok(count)
+}
+
 /// Discards up to `scratch.len()` bytes of input, without copying on TCP. `Ok(0)` means EOF.
 pub fn discard(fd: RawFd, scratch: &mut [u8]) -> io::Result<usize> {
     let flags = libc::MSG_DONTWAIT | libc::MSG_TRUNC;

@@ -24,6 +24,9 @@ mod websocket;
 
 use pyo3::prelude::*;
 
+#[global_allocator]
+static ALLOCATOR: natsfleet_drive::CachingAllocator = natsfleet_drive::CachingAllocator;
+
 /// The native half of `services.shared.engine`.
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {

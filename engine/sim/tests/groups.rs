@@ -33,20 +33,29 @@ const PINNED_REAL_STREAMS: [(u64, u32); 9] =
 /// Regression seeds for 1,000 steps: a former leader rejoins under a new peer ID, which must trigger an election.
 const PINNED_SHORT: [(u64, u32); 2] = [(501_513, 5), (606_098, 3)];
 const EXTRA_SEEDS: u64 = 300;
+const CONFIG: SimConfig = SimConfig {
+    nodes: 5,
+    steps: 5000,
+    real_streams: true,
+    replica_reads: true,
+    background_writes: false,
+    traced: None,
+};
 
 fn run(seed: u64, nodes: u32, steps: usize, real_streams: bool) -> Outcome {
-    run_config(seed, SimConfig { nodes, steps, real_streams, replica_reads: false, traced: None })
+    run_config(seed, SimConfig { nodes, steps, real_streams, replica_reads: false, ..CONFIG })
 }
 
 fn run_with_reads(seed: u64, nodes: u32) -> Outcome {
-    run_config(seed, SimConfig { nodes, steps: 1000, real_streams: true, replica_reads: true, traced: None })
+    run_config(seed, SimConfig { nodes, steps: 1000, background_writes: !seed.is_multiple_of(3), ..CONFIG })
 }
 
 fn run_config(seed: u64, config: SimConfig) -> Outcome {
     let (whole, reads) = (u8::from(config.real_streams), u8::from(config.replica_reads));
     let repro =
         format!("--seed {seed} --nodes {} --steps {} --whole {whole} --reads {reads}", config.nodes, config.steps);
-    let repro = format!("reproduce with: natsfleet-sim-raft {repro}");
+    let repro =
+        format!("reproduce with: natsfleet-sim-raft {repro} --background {}", u8::from(config.background_writes));
     match std::panic::catch_unwind(|| simulate(seed, config)) {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(failure)) => panic!("{failure}\n{repro}"),
@@ -69,7 +78,7 @@ fn regression_seeds_pass() {
 
 #[test]
 fn snapshot_survives_a_late_duplicate_of_its_first_chunk() {
-    run_config(251, SimConfig { nodes: 5, steps: 5000, real_streams: true, replica_reads: true, traced: None });
+    run_config(251, CONFIG);
 }
 
 #[test]

@@ -34,6 +34,7 @@ use self::flush::Offload;
 use self::read_ahead::CompletedRead;
 use self::shared::Shared;
 use self::spin::SpinPolicy;
+use crate::allocator;
 use crate::exchange::Exchange;
 use crate::net::fairness::{ReadScheduler, SLICE_NS};
 use crate::net::input_blocks::{BlockPool, Input, BLOCK_BYTES};
@@ -41,7 +42,7 @@ use crate::net::io_pool::IoPool;
 use crate::net::listener::Listener;
 use crate::net::socket::{Phase, Socket};
 use crate::net::timeouts::stall_ns;
-use crate::sys::{receive, set_no_delay, IoVecs, Poll, Readiness};
+use crate::sys::{receive, receive_appending, set_no_delay, IoVecs, Poll, Readiness};
 use crate::transport::layers::{CodecScratch, Disconnect, Layers};
 
 /// Maximum number of readiness events per iteration.
@@ -50,6 +51,8 @@ const BATCH: usize = 256;
 const LARGE_FRAME_BYTES: usize = 64 << 10;
 /// How long non-urgent events, such as disconnects, are batched before the control plane is woken.
 const REPORT_WITHIN_NS: u64 = 5_000_000;
+/// Freed buffers kept for reuse, mostly those of large frames.
+const CACHED_BYTES_MAX: usize = 16 << 20;
 /// The epoll token of the waker.
 const WAKE_TOKEN: u64 = u64::MAX;
 
@@ -136,6 +139,7 @@ impl EventLoop {
     pub(crate) fn run(&mut self) {
         let mut ready = Vec::with_capacity(BATCH);
         let mut spin = SpinPolicy::default();
+        allocator::enable_cache(CACHED_BYTES_MAX);
         while !self.shared.stop.load(Ordering::Acquire) {
             self.poll_completions();
             let from_ns = self.elapsed_ns();
@@ -196,7 +200,8 @@ impl EventLoop {
     fn sleep_ns(&self) -> Option<u64> {
         let own = self.timers.peek().map(|Reverse((due, _, _))| *due);
         let core = self.engine.next_due_ns();
-        let due = [own, core, self.accept_paused_until, self.report_due].into_iter().flatten().min()?;
+        let release = allocator::release_unused().map(|delay| self.now_ns + delay.as_nanos() as u64);
+        let due = [own, core, release, self.accept_paused_until, self.report_due].into_iter().flatten().min()?;
         Some(due.saturating_sub(self.now_ns))
     }
 
@@ -505,10 +510,9 @@ impl EventLoop {
     fn read_into_partial(&mut self, slot: u32) {
         let Some(io) = self.sockets.get_mut(slot as usize).and_then(Option::as_mut) else { return };
         let want = io.need.saturating_sub(io.partial.len()).clamp(LARGE_FRAME_BYTES, BLOCK_BYTES);
-        match receive(io.raw_fd(), &mut self.scratch[..want]) {
+        match receive_appending(io.raw_fd(), &mut io.partial, want) {
             Ok(0) => self.connection_lost(slot, CloseReason::ClientClosed, ""),
-            Ok(count) => {
-                io.partial.extend_from_slice(&self.scratch[..count]);
+            Ok(_) => {
                 if io.partial.len() >= io.need {
                     let input = std::mem::take(&mut io.partial);
                     self.process(slot, Input::transient(&input));
@@ -558,7 +562,11 @@ impl EventLoop {
             return;
         }
         if at < input.len() {
-            io.partial = input[at..].to_vec();
+            // Growing the buffer of a large frame would copy it again.
+            let rest = &input[at..];
+            let more = if rest.len() >= LARGE_FRAME_BYTES { need.min(BLOCK_BYTES) } else { 0 };
+            io.partial = Vec::with_capacity(rest.len() + more);
+            io.partial.extend_from_slice(rest);
         }
         io.need = need;
         if paused || stall {

@@ -34,20 +34,25 @@ pub(crate) struct Inbox {
     pub(crate) intake: Vec<Vec<u8>>,
     /// Number of publishes among the messages.
     publishes: usize,
-    /// Bytes received per stream after the backlog passed the throttle threshold.
-    excess: BTreeMap<u32, usize>,
     pub(crate) commands: Vec<Command>,
     pub(crate) stop: bool,
+    /// A background write has ended.
+    is_woken: bool,
+}
+
+/// The messages that count as waiting for the WAL, beyond those in the inbox.
+#[derive(Default)]
+struct Backlog {
+    /// Size and number of publishes of the messages that the worker has taken but not begun to write.
+    taken_bytes: usize,
+    taken_publishes: usize,
+    /// Bytes received per stream after the backlog passed the throttle threshold.
+    excess: BTreeMap<u32, usize>,
 }
 
 impl Inbox {
-    /// Whether publishers may have been throttled on account of this backlog.
-    pub(crate) fn was_overloaded(&self) -> bool {
-        !self.excess.is_empty()
-    }
-
     fn is_empty(&self) -> bool {
-        self.intake.is_empty() && self.commands.is_empty() && !self.stop
+        self.intake.is_empty() && self.commands.is_empty() && !self.stop && !self.is_woken
     }
 }
 
@@ -58,6 +63,7 @@ pub(crate) struct Exchange {
     forwarder: Arc<Waker>,
     inbox: Mutex<Inbox>,
     arrived: Condvar,
+    backlog: Mutex<Backlog>,
     pending_bytes: AtomicUsize,
     pending_publishes: AtomicUsize,
     /// Streams with entries waiting for capacity in their Raft group, and the total size of those entries.
@@ -81,6 +87,7 @@ impl Exchange {
             forwarder,
             inbox: Mutex::default(),
             arrived: Condvar::new(),
+            backlog: Mutex::default(),
             pending_bytes: AtomicUsize::new(0),
             pending_publishes: AtomicUsize::new(0),
             queued: Mutex::default(),
@@ -111,12 +118,13 @@ impl Exchange {
     pub(crate) fn push_incoming(&self, messages: Vec<u8>, publishes: usize) {
         self.pending_bytes.fetch_add(messages.len(), Ordering::AcqRel);
         self.pending_publishes.fetch_add(publishes, Ordering::AcqRel);
-        self.put(|inbox| {
-            if self.is_behind() {
-                for (tag, run) in runs(&messages).filter(|(tag, _)| tag & ((1 << KIND_BITS) - 1) == PUBLISH) {
-                    *inbox.excess.entry(tag >> KIND_BITS).or_default() += run.len();
-                }
+        if self.is_behind() {
+            let mut backlog = lock(&self.backlog);
+            for (tag, run) in runs(&messages).filter(|(tag, _)| tag & ((1 << KIND_BITS) - 1) == PUBLISH) {
+                *backlog.excess.entry(tag >> KIND_BITS).or_default() += run.len();
             }
+        }
+        self.put(|inbox| {
             inbox.intake.push(messages);
             inbox.publishes += publishes;
         });
@@ -140,7 +148,7 @@ impl Exchange {
         if self.is_behind() {
             let exempt_bytes = if self.is_far_behind() { 0 } else { MINOR_BYTES };
             groups.extend(
-                lock(&self.inbox).excess.iter().filter(|(_, bytes)| **bytes > exempt_bytes).map(|(group, _)| group),
+                lock(&self.backlog).excess.iter().filter(|(_, bytes)| **bytes > exempt_bytes).map(|(group, _)| group),
             );
         }
         groups
@@ -171,7 +179,12 @@ impl Exchange {
         self.put(|inbox| inbox.stop = true);
     }
 
-    /// Takes all pending input, waiting up to `timeout` if there is none.
+    pub(crate) fn wake_worker(&self) {
+        self.put(|inbox| inbox.is_woken = true);
+    }
+
+    /// Takes all pending input, waiting up to `timeout` if there is none. It counts towards the backlog until
+    /// `release_taken`.
     pub(crate) fn take(&self, timeout: Option<Duration>) -> Inbox {
         let mut inbox = lock(&self.inbox);
         if inbox.is_empty() && timeout != Some(Duration::ZERO) {
@@ -184,10 +197,21 @@ impl Exchange {
             };
         }
         let taken = std::mem::take(&mut *inbox);
-        let bytes = taken.intake.iter().map(Vec::len).sum();
-        self.pending_bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.pending_publishes.fetch_sub(taken.publishes, Ordering::AcqRel);
+        drop(inbox);
+        let mut backlog = lock(&self.backlog);
+        backlog.taken_bytes += taken.intake.iter().map(Vec::len).sum::<usize>();
+        backlog.taken_publishes += taken.publishes;
         taken
+    }
+
+    /// Removes the taken input from the backlog, so that publishers can fill the next batch while this one is written.
+    pub(crate) fn release_taken(&self) {
+        let released = std::mem::take(&mut *lock(&self.backlog));
+        self.pending_bytes.fetch_sub(released.taken_bytes, Ordering::AcqRel);
+        self.pending_publishes.fetch_sub(released.taken_publishes, Ordering::AcqRel);
+        if !released.excess.is_empty() {
+            self.wake_forwarder();
+        }
     }
 
     /// Queues messages for the forwarding thread. Returns true if it must be woken.
@@ -250,5 +274,28 @@ impl Exchange {
             buffer.clear();
             spares.push(buffer);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use natsfleet_core::role_link::stream_input::Record;
+
+    use super::*;
+
+    #[test]
+    fn taken_messages_throttle_their_stream_until_they_are_written() {
+        let exchange = Exchange::new(Arc::new(Waker::new().unwrap()), None, None);
+        let (mut message, capacity) = (Vec::new(), exchange.capacity());
+        Record { tag: 4 << KIND_BITS, subject: b"a", reply: b"", headers: b"", payload: &vec![0; 1 << 20] }
+            .push(&mut message);
+        for _ in 0..=THROTTLE_BYTES / message.len() {
+            assert!(exchange.overloaded().is_empty());
+            exchange.push_incoming(message.clone(), 1);
+            assert_eq!(exchange.take(Some(Duration::ZERO)).intake.len(), 1);
+        }
+        assert_eq!(exchange.overloaded(), BTreeSet::from([4]));
+        exchange.release_taken();
+        assert_eq!((exchange.overloaded(), exchange.capacity()), (BTreeSet::new(), capacity));
     }
 }

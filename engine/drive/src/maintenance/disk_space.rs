@@ -70,7 +70,9 @@ impl DiskSpace {
         checkpoints: &mut Checkpoints,
         applied: u64,
     ) {
-        let replicated = (applied * WRITE_AMPLIFICATION).saturating_sub(std::mem::take(&mut self.admitted));
+        let written = applied * WRITE_AMPLIFICATION;
+        let replicated = written.saturating_sub(self.admitted);
+        self.admitted = if raft.is_writing() { self.admitted.saturating_sub(written) } else { 0 };
         self.credit = self.credit.saturating_sub(replicated);
         if self.clock.elapsed_ns() >= self.due_ns || (replicated > 0 && self.credit == 0) {
             self.measure(raft, replicas, checkpoints, 0);

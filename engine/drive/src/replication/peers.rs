@@ -1,13 +1,18 @@
 //! Messages to other nodes. A scrub message names its sender in the reply subject; a Raft packet has none.
 
 use natsfleet_streams::raft::Ready;
-use natsfleet_streams::stream::Address;
+use natsfleet_streams::stream::{Address, Effects};
 
 use crate::exchange::Exchange;
 use crate::replicas::table::Replicas;
 
 /// Packets up to this size, such as heartbeats and acks, are sent regardless of the outgoing backlog.
 const SMALL_PACKET_BYTES: usize = 4 << 10;
+
+/// A packet of this size gets a buffer of its own, which then never has to grow.
+const LARGE_PACKET_BYTES: usize = 64 << 10;
+/// Room for a message's header and trailer, apart from its subject.
+const FRAMING_BYTES: usize = 256;
 
 /// Maps node IDs to NATS subjects in the system account.
 #[derive(Clone)]
@@ -34,8 +39,20 @@ impl Peers {
     /// Sends Raft packets as NATS messages. Raft retransmits lost packets.
     pub(crate) fn send_packets(&self, replicas: &mut Replicas, exchange: &Exchange, ready: &mut Ready) {
         for (node, packet) in ready.packets.drain(..) {
-            if packet.len() <= SMALL_PACKET_BYTES || exchange.accepts_packets() {
-                replicas.send(self.address, &self.subject(node), "", &packet);
+            if packet.len() > SMALL_PACKET_BYTES && !exchange.accepts_packets() {
+                continue;
+            }
+            let subject = self.subject(node);
+            if packet.len() < LARGE_PACKET_BYTES {
+                replicas.send(self.address, &subject, "", &packet);
+                continue;
+            }
+            replicas.flush_outgoing(exchange);
+            let mut effects = Effects::default();
+            effects.outgoing.reserve(FRAMING_BYTES + subject.len() + packet.len());
+            effects.send(self.address, subject.as_bytes(), b"", b"", &packet);
+            if exchange.push_outgoing(effects.outgoing) {
+                exchange.wake_forwarder();
             }
         }
     }

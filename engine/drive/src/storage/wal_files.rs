@@ -2,16 +2,27 @@
 //!
 //! `fdatasync` is cheap when no metadata changes. Growing a file or writing to unwritten extents costs a file system
 //! transaction each time. Segments are therefore preallocated, zero-filled ahead of the write position, and recycled.
+//!
+//! With `write_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
+//! on this thread or on the WAL thread.
+
+mod output;
+mod thread;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
 
 use natsfleet_streams::wal::{FileError, WalFiles};
 
+use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
+use self::thread::WalThread;
 use super::encryption::{EncryptedFile, FileId, Keys};
 use super::latency::Histogram;
 use super::reserve::{allocate, DiskSize, Reserve};
@@ -22,8 +33,10 @@ const FILE_MODE: u32 = 0o600;
 const SPARES_MAX: usize = 2;
 /// How far ahead of the write position a new file is zero-filled.
 const PREFILL_BYTES: u64 = 1 << 20;
-/// Writes of this size skip zero-filling, because their fsync costs more than the file system transaction.
-const LARGE_BYTES: usize = 128 << 10;
+/// Zero-filling is skipped while writes average this size, because it then costs more than the file system transaction.
+const LARGE_BYTES: usize = 32 << 10;
+/// The weight of the latest write in that average is one over this.
+const AVERAGE_WRITES: usize = 16;
 /// A closed segment is truncated if it uses less than its size divided by this.
 const TRUNCATE_DIVISOR: u64 = 2;
 
@@ -35,18 +48,31 @@ struct Segment {
     bytes: u64,
     /// End of the region of the file that has been written or zero-filled.
     filled: u64,
+    /// It was created in this run and has not been written yet.
+    is_unused: bool,
+    /// It is plaintext and written in whole blocks. Its name becomes durable just before its first write.
+    is_direct: bool,
 }
 
 /// The directory that holds a WAL's segments.
 #[derive(Debug)]
 pub struct WalDir {
     directory: PathBuf,
-    directory_handle: File,
+    directory_handle: Arc<File>,
     keys: Keys,
     open: BTreeMap<u64, Segment>,
     spares: Vec<(PathBuf, u64)>,
     /// Whether removed segments become spares. Disabled while their content must be erased.
     recycles: bool,
+    writes_through: bool,
+    /// The active segment's number and output, if writes go through.
+    output: Option<(u64, SegmentOutput)>,
+    /// Operations that have not been performed or submitted yet.
+    queued: Vec<Operation>,
+    /// Syncs are queued too.
+    is_deferring: bool,
+    thread: Option<WalThread>,
+    average_write_bytes: usize,
     /// Space for when the disk is full.
     pub(crate) reserve: Option<Reserve>,
     pub(crate) fsync_latency: Histogram,
@@ -66,7 +92,7 @@ impl WalDir {
         if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             File::open(parent)?.sync_all()?;
         }
-        let directory_handle = File::open(directory)?;
+        let directory_handle = Arc::new(File::open(directory)?);
         let mut spares = Vec::new();
         for entry in fs::read_dir(directory)? {
             let entry = entry?;
@@ -89,9 +115,36 @@ impl WalDir {
             open: BTreeMap::new(),
             spares,
             recycles: true,
+            writes_through: false,
+            output: None,
+            queued: Vec::new(),
+            is_deferring: false,
+            thread: None,
+            average_write_bytes: 0,
             reserve: None,
             fsync_latency: Histogram::default(),
         })
+    }
+
+    /// Bypasses the page cache for future plaintext segments. This suits a WAL that syncs every write.
+    pub(crate) fn write_through(&mut self, is_enabled: bool) {
+        self.writes_through = is_enabled;
+    }
+
+    /// Lets writes run on another thread, which calls `on_done` after each.
+    pub(crate) fn start_thread(&mut self, on_done: impl Fn() + Send + 'static) -> io::Result<()> {
+        self.thread = Some(WalThread::start(on_done)?);
+        Ok(())
+    }
+
+    /// Waits up to `timeout` for the background write. Returns false if it is still running.
+    pub(crate) fn wait_for_write(&mut self, timeout: Duration) -> bool {
+        self.thread.as_mut().is_none_or(|thread| thread.wait(timeout))
+    }
+
+    /// Returns for how long the background write has been running.
+    pub(crate) fn writing_for(&self) -> Option<Duration> {
+        self.thread.as_ref()?.running_for()
     }
 
     /// Enables or disables segment reuse. Disabling it removes the spares.
@@ -133,7 +186,8 @@ impl WalDir {
     fn create_segment(&mut self, segment: u64, bytes: u64) -> io::Result<()> {
         let path = self.path(segment);
         let options = OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(FILE_MODE).clone();
-        let bytes = self.keys.file_bytes(bytes);
+        let is_direct = self.writes_through && !self.keys.is_enabled();
+        let bytes = if is_direct { bytes.next_multiple_of(BLOCK_BYTES as u64) } else { self.keys.file_bytes(bytes) };
         let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
         if spare.is_none() {
             // The spares have an obsolete size.
@@ -157,20 +211,22 @@ impl WalDir {
         if let Some(spare) = &spare {
             fs::rename(spare, &path)?;
         }
-        self.directory_handle.sync_all()?;
-        self.open.insert(segment, Segment { content, bytes, filled: if spare.is_some() { bytes } else { 0 } });
+        if !is_direct {
+            self.directory_handle.sync_all()?;
+        }
+        let filled = if spare.is_some() { bytes } else { 0 };
+        self.open.insert(segment, Segment { content, bytes, filled, is_unused: true, is_direct });
         Ok(())
     }
 
     fn segment(&mut self, segment: u64) -> io::Result<&mut Segment> {
-        let path = self.path(segment);
         match self.open.entry(segment) {
             std::collections::btree_map::Entry::Occupied(opened) => Ok(opened.into_mut()),
             std::collections::btree_map::Entry::Vacant(vacant) => {
-                let file = OpenOptions::new().read(true).write(true).open(path)?;
+                let file = OpenOptions::new().read(true).write(true).open(segment_path(&self.directory, segment))?;
                 let bytes = file.metadata()?.len();
                 let content = EncryptedFile::new(file, FileId::Segment(segment), &self.keys)?;
-                Ok(vacant.insert(Segment { content, bytes, filled: bytes }))
+                Ok(vacant.insert(Segment { content, bytes, filled: bytes, is_unused: false, is_direct: false }))
             }
         }
     }
@@ -178,15 +234,87 @@ impl WalDir {
     fn recycle_or_remove(&mut self, segment: u64) -> io::Result<()> {
         let opened = self.segment(segment)?;
         let (bytes, is_current) = (opened.bytes, opened.content.is_current());
-        self.open.remove(&segment);
+        let removed = self.open.remove(&segment);
+        self.output.take_if(|(active, _)| *active == segment);
         let path = self.path(segment);
         if !self.recycles || self.spares.len() >= SPARES_MAX || !is_current {
-            return fs::remove_file(path);
+            fs::remove_file(path)?;
+            if self.recycles && self.thread.is_some() {
+                // Closing frees the blocks, which is slow. If no thread can be started, it happens here.
+                let _detached = std::thread::Builder::new().name("nf-wal-close".into()).spawn(move || drop(removed));
+            }
+            return Ok(());
         }
         let spare = path.with_extension("spare");
         fs::rename(path, &spare)?;
         self.spares.push((spare, bytes));
         Ok(())
+    }
+
+    /// Makes a new segment the active one.
+    fn activate(&mut self, segment: u64) -> io::Result<()> {
+        self.output = None;
+        // Without a free descriptor, the segment is written through the page cache and on this thread.
+        let output = self.writes_through.then(|| SegmentOutput::open(&self.path(segment)).ok()).flatten();
+        let directory = Arc::clone(&self.directory_handle);
+        let opened = self.segment(segment)?;
+        match &output {
+            _ if !opened.is_direct => {}
+            Some(_) => self.queued.push(Operation::SyncAll(directory)),
+            None => directory.sync_all()?,
+        }
+        self.segment(segment)?.is_unused = false;
+        self.output = output.map(|output| (segment, output));
+        Ok(())
+    }
+
+    /// Writes and zero-fills ahead, so that the next fsyncs need no metadata update.
+    fn write_segment(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> io::Result<()> {
+        let bytes: usize = parts.iter().map(|part| part.len()).sum();
+        if self.segment(segment)?.is_unused {
+            self.activate(segment)?;
+        }
+        self.average_write_bytes = (self.average_write_bytes * (AVERAGE_WRITES - 1) + bytes) / AVERAGE_WRITES;
+        let prefill_bytes = if self.average_write_bytes.max(bytes) < LARGE_BYTES { PREFILL_BYTES } else { 0 };
+        let opened = self.segment(segment)?;
+        let zeros = opened.extend_filled(opened.content.extent(offset, bytes)?.end, prefill_bytes);
+        let is_direct = opened.is_direct;
+        if let Some((_, output)) = self.output.as_mut().filter(|(active, _)| *active == segment && is_direct) {
+            self.queued.push(output.write(offset, parts)?);
+            self.queued.extend((!zeros.is_empty()).then(|| output.zero_fill(zeros)));
+            return Ok(());
+        }
+        self.perform_queued()?;
+        let content = &mut self.segment(segment)?.content;
+        content.file().write_all_at(&vec![0; (zeros.end - zeros.start) as usize], zeros.start)?;
+        match parts {
+            [only] => content.write(offset, only).map(drop),
+            _ => content.write(offset, &parts.concat()).map(drop),
+        }
+    }
+
+    fn sync_segment(&mut self, segment: u64) -> io::Result<()> {
+        if let Some((_, output)) = self.output.as_ref().filter(|(active, _)| *active == segment) {
+            self.queued.push(Operation::SyncData(output.file()));
+            return if self.is_deferring { Ok(()) } else { self.perform_queued() };
+        }
+        self.perform_queued()?;
+        let start = Instant::now();
+        let result = self.segment(segment)?.content.file().sync_data();
+        self.observe(Performed { result, sync_latencies: vec![start.elapsed()] })
+    }
+
+    fn perform_queued(&mut self) -> io::Result<()> {
+        let performed = perform(std::mem::take(&mut self.queued));
+        self.observe(performed)
+    }
+
+    fn observe(&mut self, performed: Performed) -> io::Result<()> {
+        for latency in performed.sync_latencies {
+            self.fsync_latency.observe(latency);
+            self.thread.iter_mut().for_each(|thread| thread.observe_sync(latency));
+        }
+        performed.result
     }
 
     fn quarantine_segment(&mut self, segment: u64, reason: &str) -> io::Result<()> {
@@ -201,18 +329,13 @@ impl WalDir {
 }
 
 impl Segment {
-    /// Writes and zero-fills ahead, so that the next fsyncs need no metadata update.
-    fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        let end = self.content.extent(offset, bytes.len())?.end;
-        if end > self.filled && bytes.len() >= LARGE_BYTES {
-            self.filled = end;
-        } else if end > self.filled {
-            let to = (end + PREFILL_BYTES).min(self.bytes);
-            let from = self.filled.max(end).min(to);
-            self.content.file().write_all_at(&vec![0; (to - from) as usize], from)?;
-            self.filled = to;
+    /// Accounts for a write up to `end`. Returns the range after it to zero-fill, of at most `prefill_bytes`.
+    fn extend_filled(&mut self, end: u64, prefill_bytes: u64) -> Range<u64> {
+        if end <= self.filled {
+            return end..end;
         }
-        self.content.write(offset, bytes).map(drop)
+        self.filled = (end + prefill_bytes).next_multiple_of(BLOCK_BYTES as u64).min(self.bytes).max(end);
+        end..if prefill_bytes > 0 { self.filled } else { end }
     }
 }
 
@@ -237,14 +360,37 @@ impl WalFiles for WalDir {
     }
 
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
-        self.segment(segment).and_then(|opened| opened.write(offset, bytes)).map_err(|error| to_file_error(&error))
+        self.write_parts(segment, offset, &[bytes])
+    }
+
+    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> Result<(), FileError> {
+        self.write_segment(segment, offset, parts).map_err(|error| to_file_error(&error))
     }
 
     fn sync(&mut self, segment: u64) -> Result<(), FileError> {
-        let start = Instant::now();
-        let result = self.segment(segment).and_then(|opened| opened.content.file().sync_data());
-        self.fsync_latency.observe(start.elapsed());
-        result.map_err(|error| to_file_error(&error))
+        self.sync_segment(segment).map_err(|error| to_file_error(&error))
+    }
+
+    fn defer(&mut self, bytes: usize) -> bool {
+        self.is_deferring = self.thread.as_mut().is_some_and(|thread| thread.accepts(bytes));
+        self.is_deferring
+    }
+
+    fn submit_deferred(&mut self) {
+        self.is_deferring = false;
+        if let Some(thread) = &mut self.thread {
+            thread.submit(std::mem::take(&mut self.queued));
+        }
+    }
+
+    fn discard_deferred(&mut self) {
+        self.is_deferring = false;
+        self.queued.clear();
+    }
+
+    fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
+        let Some(performed) = self.thread.as_mut().and_then(WalThread::take_result) else { return Poll::Pending };
+        Poll::Ready(self.observe(performed).map_err(|error| to_file_error(&error)))
     }
 
     fn read(&mut self, segment: u64, offset: u64, into: &mut [u8]) -> Result<usize, FileError> {
@@ -325,6 +471,41 @@ mod tests {
             assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), indexes);
             assert!(ready.notices.is_empty(), "{:?}", ready.notices);
         }
+        fs::remove_dir_all(directory).unwrap();
+    }
+
+    #[test]
+    fn background_writes_survive_restart() {
+        let directory = temp_dir("background");
+        let settings = RaftConfig { segment_bytes: 300_001, segments_kept: 100, ..RaftConfig::new(1, 7) };
+        let mut files = WalDir::open(&directory, Keys::default()).unwrap();
+        files.write_through(true);
+        files.start_thread(|| {}).unwrap();
+        let (mut raft, _) = MultiRaft::open(files, settings.clone(), 1).unwrap();
+        raft.create(5, &[raft.peer_id()], 1);
+        let entries: Vec<Vec<u8>> = (1..30).map(|at| vec![at; [70_001, 3, 400_000][usize::from(at) % 3]]).collect();
+        let (mut ready, mut in_background) = (Ready::default(), 0);
+        for (now_ns, entry) in (0..).step_by(30_000_000).zip(&entries) {
+            raft.ready(now_ns, &mut ready);
+            while raft.is_writing() {
+                in_background += 1;
+                raft.files().wait_for_write(Duration::MAX);
+                raft.ready(now_ns, &mut ready);
+            }
+            raft.propose(5, entry.clone(), now_ns).unwrap();
+        }
+        // The last entry is never written.
+        let written = &entries[..entries.len() - 1];
+        assert!(in_background >= 18, "{in_background}");
+        assert!(ready.committed.iter().map(|entry| &*entry.data).eq(written));
+        drop(raft);
+
+        let (mut raft, _) = MultiRaft::open(WalDir::open(&directory, Keys::default()).unwrap(), settings, 1).unwrap();
+        raft.start(5, 0, 1);
+        let mut ready = Ready::default();
+        raft.ready(2, &mut ready);
+        assert!(ready.committed.iter().map(|entry| &*entry.data).eq(written));
+        assert_eq!(ready.notices, []);
         fs::remove_dir_all(directory).unwrap();
     }
 

@@ -1,6 +1,7 @@
 //! A simulated WAL disk that loses unsynced data, tears writes and returns stale chunks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::task::Poll;
 
 use natsfleet_streams::wal::{FileError, WalFiles};
 
@@ -39,6 +40,13 @@ impl File {
     }
 }
 
+/// An operation that runs in the background.
+#[derive(Debug, Clone)]
+enum Deferred {
+    Write { segment: u64, offset: u64, bytes: Vec<u8> },
+    Sync { segment: u64 },
+}
+
 /// One node's disk.
 #[derive(Debug, Clone, Default)]
 pub struct Disk {
@@ -52,14 +60,36 @@ pub struct Disk {
     pub calls_until_crash: Option<usize>,
     /// Number of quarantined segments.
     pub quarantined: usize,
+    /// Decides which writes run in the background, and how fast. Without it, none does.
+    background: Option<SimRng>,
+    is_deferring: bool,
+    deferred: VecDeque<Deferred>,
+    stalled_until_ns: u64,
 }
 
 impl Disk {
+    /// Drops the background operations of the previous process, and sets whether the next one has any.
+    pub fn restart(&mut self, background: Option<SimRng>) {
+        self.discard_deferred();
+        (self.background, self.stalled_until_ns) = (background, 0);
+    }
+
+    /// Returns whether a background write has been stalled in the last `interval_ns`.
+    pub fn has_stalled_within(&self, interval_ns: u64) -> bool {
+        self.stalled_until_ns > 0 && self.now_ns < self.stalled_until_ns.saturating_add(interval_ns)
+    }
+
+    /// Ends a stall and prevents further ones.
+    pub fn end_stalls(&mut self) {
+        self.stalled_until_ns = u64::MAX;
+    }
+
     /// Returns a copy of the disk with all unsynced data lost.
     pub fn after_power_failure(&self) -> Self {
         let mut disk = self.clone();
         disk.files.values_mut().for_each(File::drop_cache);
         (disk.fault, disk.calls_until_crash) = (None, None);
+        disk.restart(None);
         disk
     }
 
@@ -129,6 +159,10 @@ impl WalFiles for Disk {
     }
 
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError> {
+        if self.is_deferring {
+            self.deferred.push_back(Deferred::Write { segment, offset, bytes: bytes.to_vec() });
+            return Ok(());
+        }
         let fault = self.check();
         let file = self.files.get_mut(&segment).ok_or(FileError::Other("no such file".into()))?;
         let from = offset as usize;
@@ -147,7 +181,48 @@ impl WalFiles for Disk {
         fault
     }
 
+    fn defer(&mut self, _bytes: usize) -> bool {
+        assert!(self.deferred.is_empty(), "a write began while another was in flight");
+        self.is_deferring = self.background.as_mut().is_some_and(|rng| rng.percent(80));
+        self.is_deferring
+    }
+
+    fn submit_deferred(&mut self) {
+        self.is_deferring = false;
+        if let Some(rng) = self.background.as_mut().filter(|_| self.stalled_until_ns < u64::MAX) {
+            let stall_ms = [rng.below(2500), rng.below(100), rng.below(100), rng.below(100)];
+            if let Some(&stall_ms) = stall_ms.get(rng.below(200)) {
+                self.stalled_until_ns = self.now_ns + stall_ms as u64 * 1_000_000;
+            }
+        }
+    }
+
+    fn discard_deferred(&mut self) {
+        self.is_deferring = false;
+        self.deferred.clear();
+    }
+
+    fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
+        let is_stalled = (self.now_ns + 1..u64::MAX).contains(&self.stalled_until_ns);
+        while !is_stalled && self.background.as_mut().is_some_and(|rng| rng.percent(75)) {
+            let result = match self.deferred.pop_front() {
+                Some(Deferred::Write { segment, offset, bytes }) => self.write(segment, offset, &bytes),
+                Some(Deferred::Sync { segment }) => self.sync(segment),
+                None => return Poll::Ready(Ok(())),
+            };
+            if result.is_err() {
+                self.deferred.clear();
+                return Poll::Ready(result);
+            }
+        }
+        Poll::Pending
+    }
+
     fn sync(&mut self, segment: u64) -> Result<(), FileError> {
+        if self.is_deferring {
+            self.deferred.push_back(Deferred::Sync { segment });
+            return Ok(());
+        }
         self.check()?;
         let file = self.files.get_mut(&segment).ok_or(FileError::Other("no such file".into()))?;
         for at in std::mem::take(&mut file.dirty) {

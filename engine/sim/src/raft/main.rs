@@ -6,7 +6,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use natsfleet_sim::raft::{simulate, simulate_operator, Outcome, SimConfig};
 
 const USAGE: &str =
-    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--trace GROUP] [--operator 0|1]";
+    "usage: natsfleet-sim-raft [--runs N] [--seed S] [--nodes 3|5] [--steps N] [--whole 0|1] [--reads 0|1] [--background 0|1] [--trace GROUP] [--operator 0|1]";
 
 struct Options {
     runs: u64,
@@ -16,6 +16,7 @@ struct Options {
     steps: usize,
     real_streams: bool,
     replica_reads: bool,
+    background_writes: bool,
     operator: bool,
     traced: Option<u32>,
 }
@@ -28,6 +29,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
         steps: 5000,
         real_streams: true,
         replica_reads: true,
+        background_writes: true,
         operator: false,
         traced: None,
     };
@@ -41,6 +43,7 @@ fn parse_args(args: &[String]) -> Option<Options> {
             "--whole" if value < 2 => options.real_streams = value == 1,
             "--operator" if value < 2 => options.operator = value == 1,
             "--reads" if value < 2 => options.replica_reads = value == 1,
+            "--background" if value < 2 => options.background_writes = value == 1,
             "--trace" => options.traced = Some(value as u32),
             _ => return None,
         }
@@ -64,6 +67,7 @@ fn main() -> ExitCode {
             steps: options.steps,
             real_streams: options.real_streams,
             replica_reads: options.replica_reads,
+            background_writes: options.background_writes,
             traced: options.traced,
         };
         let failure = match std::panic::catch_unwind(|| {
@@ -82,8 +86,9 @@ fn main() -> ExitCode {
         };
         let (steps, real_streams) = (config.steps, u8::from(config.real_streams));
         let flags = format!(
-            "--seed {seed} --nodes {nodes} --steps {steps} --whole {real_streams} --reads {} --operator {}",
+            "--seed {seed} --nodes {nodes} --steps {steps} --whole {real_streams} --reads {} --background {} --operator {}",
             u8::from(config.replica_reads),
+            u8::from(config.background_writes),
             u8::from(options.operator)
         );
         eprintln!("{failure}\nreproduce with: natsfleet-sim-raft {flags}");

@@ -150,10 +150,11 @@ impl Node {
     }
 
     /// Starts the process. `settings` must be the same on each start, except for the seed.
-    pub fn start(&mut self, settings: RaftConfig, now_ns: u64) -> Result<(), String> {
+    pub fn start(&mut self, settings: RaftConfig, background_writes: bool, now_ns: u64) -> Result<(), String> {
         let mut disk = std::mem::take(&mut self.disk);
         disk.now_ns = now_ns;
         disk.calls_until_crash = None;
+        disk.restart(background_writes.then(|| SimRng::new(!settings.seed)));
         let opened = MultiRaft::open(disk.clone(), settings.clone(), now_ns).or_else(|_| {
             // Startup needs a working disk.
             disk.fault = None;
@@ -238,7 +239,7 @@ impl Node {
 
     fn handle_ready(&mut self, ready: Ready, now_ns: u64, checker: &mut InvariantChecker) -> Result<(), String> {
         let Some(raft) = &mut self.raft else { return Ok(()) };
-        if raft.space_error().is_none() {
+        if raft.space_error().is_none() && !raft.has_unsynced_removals() {
             for group in self.pending_removals.drain(..).filter(|group| raft.status(*group, now_ns).is_none()) {
                 self.streams.remove(&group);
             }

@@ -39,6 +39,8 @@ pub struct SimConfig {
     /// Adds reads on all replicas, leadership transfers, catch-up limits and nodes that predate read probes. Older
     /// regression seeds need this off, because it changes the random sequence.
     pub replica_reads: bool,
+    /// Runs most WAL writes in the background, where some of them stall. Older regression seeds need this off.
+    pub background_writes: bool,
     /// A group whose state changes are printed to stderr.
     pub traced: Option<GroupId>,
 }
@@ -130,6 +132,7 @@ struct World {
     stream_rng: SimRng,
     real_streams: bool,
     replica_reads: bool,
+    background_writes: bool,
     now_ns: u64,
     nodes: Vec<Node>,
     network: Network,
@@ -193,6 +196,7 @@ impl World {
             stream_rng: SimRng::new(!seed),
             real_streams: config.real_streams,
             replica_reads: config.replica_reads,
+            background_writes: config.background_writes,
             now_ns: 1000 * MS,
             nodes: (1..=config.nodes).map(|id| Node::new(id, config.real_streams)).collect(),
             network: Network::new(faults),
@@ -286,7 +290,9 @@ impl World {
     fn start(&mut self, at: usize) -> Result<(), String> {
         let settings = self.settings(self.nodes[at].id);
         let now_ns = self.now_ns;
-        self.nodes[at].start(settings, now_ns).map_err(|fault| format!("node {} failed to start: {fault}", at + 1))?;
+        self.nodes[at]
+            .start(settings, self.background_writes, now_ns)
+            .map_err(|fault| format!("node {} failed to start: {fault}", at + 1))?;
         if let Some(raft) = self.nodes[at].raft.as_mut().filter(|_| self.replica_reads) {
             raft.set_catch_up_limit([0, 1, 2000][self.rng.below(3)]);
         }
@@ -334,7 +340,7 @@ impl World {
             self.outcome.replica_reads += node.serve_reads(now_ns)?;
             let Some(raft) = &mut node.raft else { continue };
             raft.tick(now_ns);
-            if raft.next_due_ns().is_none_or(|due_ns| due_ns > now_ns) {
+            if !raft.is_writing() && raft.next_due_ns().is_none_or(|due_ns| due_ns > now_ns) {
                 continue;
             }
             let checks_durability = self.real_streams && self.stream_rng.below(DURABILITY_CHECK_INTERVAL) == 0;
@@ -541,6 +547,7 @@ impl World {
                 // Sync markers are up to date only on a running node with a working disk.
                 if self.nodes[at].crash_pending
                     || self.nodes[at].disk().fault.is_some()
+                    || self.nodes[at].disk().has_stalled_within(MIN_CORRUPTION_AGE_NS)
                     || self.nodes[at].paused_until_ns > now_ns
                 {
                     return Ok(());
@@ -644,6 +651,7 @@ impl World {
             if self.nodes[at].raft.is_none() {
                 self.start(at)?;
             }
+            self.nodes[at].disk().end_stalls();
         }
         let healed_ns = self.now_ns;
         let mut led: BTreeMap<GroupId, u64> = BTreeMap::new();

@@ -15,6 +15,8 @@
 //! }
 //! ```
 //!
+//! If the storage writes in the background, `ready` returns before the fsync and a later call completes it.
+//!
 //! This is standard Raft with joint consensus and pre-vote, plus these rules:
 //!
 //! - A message is sent only after the state it depends on is durable. A leader's entries may be sent earlier, because
@@ -23,6 +25,7 @@
 //!   It can neither vote twice nor be counted for entries it has lost.
 //! - An idle group quiesces: it runs no timers and sends no messages. Only node heartbeats continue.
 
+mod background;
 mod catch_up;
 mod election;
 mod eviction;

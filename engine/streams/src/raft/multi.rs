@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use natsfleet_core::collections::hash::Rng;
 
+use super::background::Background;
 use super::catch_up::CatchUpBudget;
 use super::eviction::Eviction;
 use super::health::MAX_APPLY_LAG_NS;
@@ -42,6 +43,7 @@ pub struct MultiRaft<F> {
     pub(super) membership_changed: bool,
     ticked_ns: u64,
     pub(super) pending_writes: super::ready::PendingWrites,
+    pub(super) background: Background,
     pub(super) eviction: Eviction,
     pub(super) catch_up: CatchUpBudget,
     pub(super) removed: Vec<(GroupId, u32)>,
@@ -83,6 +85,7 @@ impl<F: WalFiles> MultiRaft<F> {
             membership_changed: false,
             ticked_ns: now_ns,
             pending_writes: super::ready::PendingWrites::default(),
+            background: Background::default(),
             eviction: Eviction::default(),
             catch_up: CatchUpBudget::default(),
             removed: Vec::new(),
@@ -215,8 +218,7 @@ impl<F: WalFiles> MultiRaft<F> {
         self.membership_changed = true;
     }
 
-    /// Removes a group from this node. The removal is durable after the next `ready` call without a `fault`; only then
-    /// may the stream's files be deleted.
+    /// Removes a group from this node. The stream's files may be deleted only once `has_unsynced_removals` is false.
     pub fn remove(&mut self, group: GroupId) {
         if let Some(mut replica) = self.replicas.remove(&group) {
             replica.log.reset(0, 0);
@@ -396,9 +398,11 @@ impl<F: WalFiles> MultiRaft<F> {
     /// Returns when `tick` and `ready` next have work, absent other input.
     pub fn next_due_ns(&self) -> Option<u64> {
         let wal = self.wal.marker_due_ns().into_iter().chain(self.wal.retry_ns()).chain(self.eviction_due_ns());
-        let due_ns = wal.chain([self.due_ns]).min();
-        let busy =
-            !self.dirty.is_empty() || self.nodes.has_packets() || self.wal.is_pending() && self.wal.fault().is_none();
+        let is_idle = !self.wal.is_writing();
+        let due_ns = wal.filter(|_| is_idle).chain([self.due_ns]).min();
+        let has_records = self.wal.is_pending() || self.has_unsynced_removals();
+        let can_write = is_idle && self.wal.fault().is_none();
+        let busy = !self.dirty.is_empty() || self.nodes.has_packets() || has_records && can_write;
         if busy { Some(0) } else { due_ns }.filter(|due_ns| *due_ns < u64::MAX)
     }
 

@@ -9,7 +9,7 @@ use super::persistence::{encode_group_table, encode_hard_state, entry_record_kin
 use super::replica::Replica;
 use super::types::{CommittedEntry, GroupId, Notice, Ready};
 use super::MultiRaft;
-use crate::wal::{LogPosition, Record, Wal, WalFiles};
+use crate::wal::{FileError, LogPosition, Record, Wal, WalFiles};
 
 /// Soft limit on payload bytes delivered per group in one `Ready`.
 const MAX_APPLY_BYTES: usize = 16 << 20;
@@ -23,6 +23,21 @@ struct UnstableEntry {
     index: u64,
     term: u64,
     offset: u32,
+}
+
+/// The contents of one WAL sync.
+#[derive(Debug)]
+pub(super) struct Batch {
+    unstable: Vec<UnstableEntry>,
+    groups: BTreeSet<GroupId>,
+    /// Number of group removals.
+    removals: usize,
+}
+
+impl Batch {
+    pub(super) fn groups(&self) -> &BTreeSet<GroupId> {
+        &self.groups
+    }
 }
 
 /// Writes and segment removals waiting for the next WAL sync.
@@ -51,6 +66,7 @@ impl<F: WalFiles> MultiRaft<F> {
 
     /// Persists pending state with one fsync and appends the resulting output to `out`.
     pub fn ready(&mut self, now_ns: u64, out: &mut Ready) {
+        self.poll_write(now_ns, out);
         self.replicate(now_ns);
         let mut dirty = std::mem::take(&mut self.dirty);
         self.pending_writes.groups.extend(&dirty);
@@ -58,7 +74,7 @@ impl<F: WalFiles> MultiRaft<F> {
             // Retry all groups that are waiting for the WAL.
             dirty = self.pending_writes.groups.iter().copied().collect();
         }
-        if !self.wal.is_backing_off(now_ns) {
+        if !self.wal.is_writing() && !self.wal.is_backing_off(now_ns) {
             self.append_unstable();
             self.sync(now_ns);
         }
@@ -68,8 +84,12 @@ impl<F: WalFiles> MultiRaft<F> {
             }
             self.advance_group(group, now_ns, out);
         }
-        self.evict(now_ns, out);
-        self.wal.maintain(now_ns);
+        if self.wal.is_writing() {
+            self.send_durable_messages(now_ns);
+        } else {
+            self.evict(now_ns, out);
+            self.wal.maintain(now_ns);
+        }
         for envelope in std::mem::take(&mut self.outbox) {
             // Drop messages that depend on unsynced state. The peer will retry.
             if !self.pending_writes.groups.contains(&envelope.group) || matches!(envelope.message, Message::TimeoutNow)
@@ -102,9 +122,12 @@ impl<F: WalFiles> MultiRaft<F> {
             for index in replica.logged + 1..=replica.log.last_index() {
                 let Some(slot) = replica.log.slot(index) else { break };
                 replica.serial = replica.serial.wrapping_add(1);
-                let body = slot.data.as_deref().map_or(&[][..], |data| data);
                 let (serial, kind, term) = (replica.serial, entry_record_kind(slot.entry_type, false), slot.term);
-                let offset = self.wal.append(&Record { group: *group, serial, kind, index, term, body });
+                let record = Record { group: *group, serial, kind, index, term, body: &[] };
+                let offset = match &slot.data {
+                    Some(data) => self.wal.append_shared(&record, data),
+                    None => self.wal.append(&record),
+                };
                 self.pending_writes.unstable.push(UnstableEntry { group: *group, index, term, offset });
                 replica.logged = index;
             }
@@ -123,10 +146,27 @@ impl<F: WalFiles> MultiRaft<F> {
         let written = self.wal.sync(now_ns, must_sync, |table| {
             encode_group_table(storage_epoch, replicas.values().map(|replica| &**replica), table);
         });
+        if written.as_ref().is_ok_and(|position| position.segment != self.pending_writes.segment) {
+            // A new segment starts with the hard state of every group. So does the one after a failed write.
+            self.replicas.values_mut().for_each(|replica| replica.persisted_compacted = replica.log.compacted());
+        }
+        let batch = Batch {
+            unstable: std::mem::take(&mut self.pending_writes.unstable),
+            groups: std::mem::take(&mut self.pending_writes.groups),
+            removals: self.removed.len(),
+        };
+        match self.wal.is_writing() {
+            true => self.on_submitted(batch, now_ns),
+            false => self.complete(batch, written, now_ns),
+        }
+    }
+
+    /// Marks a batch as durable, or as unwritten after an error.
+    pub(super) fn complete(&mut self, batch: Batch, written: Result<LogPosition, FileError>, now_ns: u64) {
         let position = match written {
             Ok(position) => position,
             Err(fault) => {
-                self.pending_writes.unstable.clear();
+                self.pending_writes.groups.extend(batch.groups);
                 for group in &self.pending_writes.groups {
                     if let Some(replica) = self.replicas.get_mut(group) {
                         (replica.logged, replica.serial, replica.hard_state_dirty) =
@@ -144,8 +184,8 @@ impl<F: WalFiles> MultiRaft<F> {
         if std::mem::take(&mut self.pending_writes.failure_reported) {
             self.notices.push(Notice::Resumed);
         }
-        self.removed.clear();
-        for UnstableEntry { group, index, term, offset } in self.pending_writes.unstable.drain(..) {
+        self.removed.drain(..batch.removals);
+        for UnstableEntry { group, index, term, offset } in batch.unstable {
             let position = LogPosition { segment: position.segment, offset: position.offset + offset };
             let replica = self.replicas.get_mut(&group);
             let Some(replica) = replica else { continue };
@@ -154,14 +194,12 @@ impl<F: WalFiles> MultiRaft<F> {
             }
             replica.log.drain_released().for_each(|segment| self.wal.release(segment));
         }
-        for group in std::mem::take(&mut self.pending_writes.groups) {
+        for group in batch.groups {
             if let Some(replica) = self.replicas.get_mut(&group) {
                 (replica.stable, replica.stable_serial) = (replica.logged, replica.serial);
             }
         }
-        if std::mem::replace(&mut self.pending_writes.segment, position.segment) != position.segment {
-            self.replicas.values_mut().for_each(|replica| replica.persisted_compacted = replica.log.compacted());
-        }
+        self.pending_writes.segment = position.segment;
         if let Some(unreferenced) = self.pending_writes.unreferenced.take() {
             self.wal.remove_to(unreferenced);
         }
@@ -207,7 +245,8 @@ impl<F: WalFiles> MultiRaft<F> {
         }
         // `with_replica` marked the group dirty again. Keep it so only if work remains.
         let unsaved = replica.hard_state_dirty || replica.logged < replica.log.last_index();
-        let more = unsaved && self.wal.fault().is_none() || replica.has_unapplied();
+        let is_writing = self.wal.is_writing();
+        let more = unsaved && self.wal.fault().is_none() && !is_writing || replica.can_apply(is_writing);
         if unsaved {
             self.pending_writes.groups.insert(group);
         }
@@ -221,7 +260,7 @@ impl<F: WalFiles> MultiRaft<F> {
     fn deliver_committed(&mut self, group: GroupId, now_ns: u64, out: &mut Ready) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let mut bytes = 0;
-        while replica.has_unapplied() && bytes < MAX_APPLY_BYTES {
+        while replica.can_apply(self.wal.is_writing()) && bytes < MAX_APPLY_BYTES {
             let index = replica.applying_index + 1;
             let Some(slot) = replica.log.slot(index) else {
                 // The stream is ahead of the log.
@@ -258,7 +297,19 @@ impl<F: WalFiles> MultiRaft<F> {
     }
 }
 
+impl Replica {
+    /// Returns whether an entry can be delivered. One that waits for a write in flight is delivered after that write.
+    fn can_apply(&self, is_writing: bool) -> bool {
+        self.has_unapplied() && (!is_writing || self.applying_index < self.stable)
+    }
+}
+
 impl PendingWrites {
+    /// Returns the groups that the next sync covers.
+    pub(super) fn groups(&self) -> &BTreeSet<GroupId> {
+        &self.groups
+    }
+
     /// Rewrites entries at the end of the WAL.
     pub(super) fn relocate_entries<F: WalFiles>(&mut self, replica: &mut Replica, indexes: &[u64], wal: &mut Wal<F>) {
         for &index in indexes {

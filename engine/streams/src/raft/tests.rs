@@ -35,7 +35,7 @@ impl Cluster {
             let mut packets = Vec::new();
             for (node, ready) in self.nodes.iter_mut().zip(&mut self.outputs) {
                 node.tick(self.now_ns);
-                if node.next_due_ns().is_some_and(|due_ns| due_ns <= self.now_ns) {
+                if node.is_writing() || node.next_due_ns().is_some_and(|due_ns| due_ns <= self.now_ns) {
                     node.ready(self.now_ns, ready);
                     packets.append(&mut ready.packets);
                 }
@@ -77,6 +77,56 @@ fn single_replica_commits_immediately() {
     raft.ready(3, &mut ready);
     assert_eq!(ready.committed.iter().map(|entry| entry.index).collect::<Vec<_>>(), (6..=11).collect::<Vec<_>>());
     assert_eq!(ready.roles, [(7, Role::Leader)]);
+}
+
+#[test]
+fn stalled_disks_delay_commits_but_cause_no_election() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let leader = cluster.leader(7);
+    cluster.nodes.iter_mut().for_each(|node| node.files().is_stalled = true);
+    cluster.outputs.iter_mut().for_each(|ready| *ready = Ready::default());
+    for at in 0..2 {
+        cluster.nodes[leader].propose(7, vec![at], cluster.now_ns).unwrap();
+        cluster.run(2000);
+    }
+    cluster.nodes[leader].read_index(7, 1, cluster.now_ns).unwrap();
+    cluster.run(10);
+    assert!(matches!(cluster.outputs[leader].reads[..], [(7, 1, Some(_))]));
+    cluster.nodes[leader].files().is_stalled = false;
+    cluster.run(500);
+    assert!(cluster.outputs.iter().all(|ready| ready.committed.is_empty()), "one disk is no quorum");
+    cluster.nodes.iter_mut().for_each(|node| node.files().is_stalled = false);
+    cluster.run(500);
+    for ready in &cluster.outputs {
+        assert_eq!(ready.committed.iter().map(|entry| entry.data[0]).collect::<Vec<_>>(), [0, 1]);
+        assert_eq!(ready.roles, []);
+    }
+}
+
+#[test]
+fn failed_background_write_is_repeated_before_it_commits() {
+    let mut cluster = Cluster::new(1);
+    cluster.create(7);
+    cluster.create(8);
+    cluster.run(10);
+    cluster.nodes[0].files().is_stalled = true;
+    for at in 0..2 {
+        cluster.nodes[0].propose(7, vec![at], cluster.now_ns).unwrap();
+        cluster.run(1);
+    }
+    cluster.nodes[0].remove(8);
+    cluster.nodes[0].files().set_full(true);
+    cluster.nodes[0].files().is_stalled = false;
+    cluster.run(100);
+    assert_eq!(cluster.outputs[0].notices, [Notice::WriteFailed(FileError::Full)]);
+    assert!(cluster.outputs[0].committed.is_empty() && cluster.nodes[0].has_unsynced_removals());
+    cluster.nodes[0].files().set_full(false);
+    cluster.run(1000);
+    assert_eq!(cluster.outputs[0].committed.len(), 2);
+    let (_, found) = MultiRaft::open(cluster.nodes[0].files().clone(), RaftConfig::new(1, 2), 3).unwrap();
+    assert_eq!(found.iter().map(|found| (found.group, found.last)).collect::<Vec<_>>(), [(7, 3)]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The WAL's storage interface. The I/O driver implements it with real files, the simulator with fault injection.
 
 use std::fmt;
+use std::task::Poll;
 
 /// A failed file operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +26,8 @@ impl fmt::Display for FileError {
 /// Unwritten parts of a segment may hold zeros or data from a removed segment. The WAL recognizes stale records, so
 /// files can be recycled without clearing them, which makes fsync cheapest.
 pub trait WalFiles {
-    /// Creates a segment of `bytes`. On return the file survives a power failure, and writes within `bytes` cannot run
-    /// out of space.
+    /// Creates a segment of `bytes`. The file survives a power failure before anything is written to it, and writes
+    /// within `bytes` cannot run out of space.
     fn create(&mut self, segment: u64, bytes: u64) -> Result<(), FileError>;
 
     /// Releases reserved space on a full disk so that a segment of `bytes` fits. Returns false if none is reserved.
@@ -45,12 +46,35 @@ pub trait WalFiles {
         Ok(0)
     }
 
-    /// Writes at `offset`. The data is durable only after `sync`. After an error the range is undefined.
+    /// Writes at `offset`, which is the start of a sector or the end of the segment's records. The rest of the last
+    /// sector may be zeroed. The data is durable only after `sync`. After an error the range is undefined.
     fn write(&mut self, segment: u64, offset: u64, bytes: &[u8]) -> Result<(), FileError>;
+
+    /// Like `write`, for the concatenation of `parts`.
+    fn write_parts(&mut self, segment: u64, offset: u64, parts: &[&[u8]]) -> Result<(), FileError> {
+        self.write(segment, offset, &parts.concat())
+    }
 
     /// Makes all writes to the segment durable. After an error the WAL never trusts the unsynced part again, even if a
     /// later sync succeeds.
     fn sync(&mut self, segment: u64) -> Result<(), FileError>;
+
+    /// Offers to run a write of about `bytes` in the background. If this returns true, the following calls of `write`
+    /// and `sync` may only be queued, until `submit_deferred` or `discard_deferred`.
+    fn defer(&mut self, _bytes: usize) -> bool {
+        false
+    }
+
+    /// Starts the queued operations. They run in order, up to the first that fails.
+    fn submit_deferred(&mut self) {}
+
+    /// Drops the queued operations.
+    fn discard_deferred(&mut self) {}
+
+    /// Returns the result of the submitted operations once they have ended.
+    fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
+        Poll::Ready(Ok(()))
+    }
 
     /// Reads into `buffer` from `offset` and returns the number of bytes read.
     fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError>;

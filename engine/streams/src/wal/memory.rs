@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::task::Poll;
 
 use super::files::{FileError, WalFiles};
 
@@ -12,6 +13,8 @@ pub(crate) struct MemoryFiles {
     /// Makes all writes fail with `FileError::Full`.
     pub full: Arc<Mutex<bool>>,
     pub syncs: Arc<Mutex<usize>>,
+    /// Writes run in the background, and none completes.
+    pub is_stalled: bool,
 }
 
 impl MemoryFiles {
@@ -53,6 +56,17 @@ impl WalFiles for MemoryFiles {
     fn sync(&mut self, _segment: u64) -> Result<(), FileError> {
         *self.syncs.lock().unwrap() += 1;
         self.check()
+    }
+
+    fn defer(&mut self, _bytes: usize) -> bool {
+        self.is_stalled
+    }
+
+    fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
+        match self.is_stalled {
+            true => Poll::Pending,
+            false => Poll::Ready(self.check()),
+        }
     }
 
     fn read(&mut self, segment: u64, offset: u64, buffer: &mut [u8]) -> Result<usize, FileError> {

@@ -6,6 +6,7 @@
 mod files;
 #[cfg(test)]
 pub(crate) mod memory;
+mod pending;
 mod record;
 mod recovery;
 mod segment;

@@ -39,7 +39,15 @@ pub fn encoded_size(body: usize) -> usize {
 
 /// Appends a record. Its header checksum and chain are filled in when it is written.
 pub fn encode_record(record: &Record<'_>, to: &mut Vec<u8>) {
-    to.reserve(encoded_size(record.body.len()));
+    let end = to.len() + encoded_size(record.body.len());
+    to.reserve(end - to.len());
+    encode_header(record, to);
+    to.extend_from_slice(record.body);
+    to.resize(end, 0);
+}
+
+/// Appends the part of a record that precedes its body.
+pub fn encode_header(record: &Record<'_>, to: &mut Vec<u8>) {
     to.extend_from_slice(&[0; 4]);
     to.extend_from_slice(&crc32c_append(0, record.body).to_le_bytes());
     to.extend_from_slice(&[0; 4]);
@@ -50,8 +58,6 @@ pub fn encode_record(record: &Record<'_>, to: &mut Vec<u8>) {
     to.extend_from_slice(&record.kind.to_le_bytes());
     to.extend_from_slice(&record.index.to_le_bytes());
     to.extend_from_slice(&record.term.to_le_bytes());
-    to.extend_from_slice(record.body);
-    to.resize(to.len().next_multiple_of(8), 0);
 }
 
 /// A decoded record with valid checksums.

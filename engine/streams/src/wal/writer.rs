@@ -1,8 +1,11 @@
 //! The WAL writer: buffers records and makes them durable with one fsync (group commit).
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::Poll;
 
 use super::files::{FileError, WalFiles};
+use super::pending::PendingRecords;
 use super::record::{encode_record, encoded_size, ChecksumSeed, Record, HEADER_BYTES};
 use super::segment::{encode_sync_marker, SegmentHeader, PREAMBLE_BYTES};
 
@@ -14,8 +17,6 @@ const SEGMENT_BYTES_MIN: u64 = 32 << 10;
 const SEGMENT_BYTES_MAX: u64 = 1 << 31;
 /// Space for further records in a segment created on a full disk.
 const RESERVE_HEADROOM_BYTES: u64 = 128 << 10;
-/// The write buffer shrinks to this size after each sync.
-const BUFFER_BYTES: usize = 8 << 20;
 
 /// Position of a record in the WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,6 +32,22 @@ pub struct LogPosition {
 struct Segment {
     number: u64,
     refs: u32,
+}
+
+/// A write of records, which takes effect once the storage reports success.
+#[derive(Debug, Clone, Copy)]
+struct Written {
+    position: LogPosition,
+    bytes: u32,
+    chain: u32,
+    is_synced: bool,
+}
+
+/// What the storage is writing in the background.
+#[derive(Debug, Clone, Copy)]
+enum InFlight {
+    Records(Written),
+    SyncMarker,
 }
 
 /// The write-ahead log shared by all Raft groups of a process.
@@ -54,12 +71,13 @@ pub struct Wal<F> {
     chain: u32,
     /// Maximum fsync delay.
     sync_interval_ns: u64,
-    /// The last segment accepts no more records: it is from an earlier run, or a write failed.
+    /// The last segment accepts no more records: it is from an earlier run, or a write failed or is in flight.
     closed: bool,
+    in_flight: Option<InFlight>,
     /// The next sync starts a new segment, even without records.
     rotate_pending: bool,
     /// Encoded records not yet written.
-    pending: Vec<u8>,
+    pending: PendingRecords,
     /// Size of the last failed write.
     failed_bytes: usize,
     markers_written: u32,
@@ -100,8 +118,9 @@ impl<F: WalFiles> Wal<F> {
             sync_interval_ns: 0,
             chain: end.chain,
             closed: true,
+            in_flight: None,
             rotate_pending: false,
-            pending: Vec::new(),
+            pending: PendingRecords::default(),
             failed_bytes: 0,
             markers_written: 0,
             finished: false,
@@ -127,13 +146,20 @@ impl<F: WalFiles> Wal<F> {
     /// Buffers a record for the next sync. Returns its offset from the position that `sync` will return.
     pub fn append(&mut self, record: &Record<'_>) -> u32 {
         let at = self.pending.len() as u32;
-        encode_record(record, &mut self.pending);
+        self.pending.push_with(|to| encode_record(record, to));
+        at
+    }
+
+    /// Like `append`, with `body` in place of the record's. A large body is not copied.
+    pub fn append_shared(&mut self, record: &Record<'_>, body: &Arc<Vec<u8>>) -> u32 {
+        let at = self.pending.len() as u32;
+        self.pending.push_shared(record, body);
         at
     }
 
     /// Buffers the complete records that `encode` writes.
     pub fn append_with(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
-        encode(&mut self.pending);
+        self.pending.push_with(encode);
     }
 
     /// Whether there is something to sync.
@@ -166,29 +192,76 @@ impl<F: WalFiles> Wal<F> {
     ///
     /// On error the buffered records are discarded; append them again once `is_backing_off` is false. `must_sync`
     /// forces an fsync regardless of the sync interval.
+    ///
+    /// If `is_writing` is true afterwards, the records are durable only once `poll` says so. Until then, append none.
     pub fn sync(
         &mut self,
         now_ns: u64,
         must_sync: bool,
         table: impl FnOnce(&mut Vec<u8>),
     ) -> Result<LogPosition, FileError> {
+        let bytes = self.pending.len();
+        let is_deferred = bytes > 0 && self.defer(bytes);
         let written = self.write(now_ns, must_sync, table);
-        (self.fault, self.failed_bytes) = (None, 0);
-        if let Err(fault) = &written {
-            (self.fault, self.failed_bytes) = (Some(fault.clone()), self.pending.len());
-            self.retry_ns = now_ns + RETRY_NS;
-        }
         self.pending.clear();
-        self.pending.shrink_to(BUFFER_BYTES);
-        written
+        match written {
+            Ok(written) if is_deferred => {
+                self.submit(InFlight::Records(written));
+                Ok(written.position)
+            }
+            Ok(written) => Ok(self.on_written(written, now_ns)),
+            Err(fault) => {
+                self.files.discard_deferred();
+                Err(self.on_failed(fault, bytes, now_ns))
+            }
+        }
     }
 
-    fn write(
-        &mut self,
-        now_ns: u64,
-        must_sync: bool,
-        table: impl FnOnce(&mut Vec<u8>),
-    ) -> Result<LogPosition, FileError> {
+    /// Returns whether the storage is writing in the background.
+    pub fn is_writing(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
+    /// Completes the background write if it has ended. If it was a `sync`, the result is that of the `sync`.
+    pub fn poll(&mut self, now_ns: u64) -> Poll<Option<Result<LogPosition, FileError>>> {
+        let result = std::task::ready!(self.files.poll_deferred());
+        Poll::Ready(match (self.in_flight.take(), result) {
+            (Some(InFlight::Records(written)), Ok(())) => Some(Ok(self.on_written(written, now_ns))),
+            (Some(InFlight::Records(written)), Err(fault)) => {
+                Some(Err(self.on_failed(fault, written.bytes as usize, now_ns)))
+            }
+            (Some(InFlight::SyncMarker), result) => {
+                self.closed = result.is_err();
+                None
+            }
+            (None, _) => None,
+        })
+    }
+
+    fn defer(&mut self, bytes: usize) -> bool {
+        self.sync_interval_ns == 0 && self.fault.is_none() && self.files.defer(bytes)
+    }
+
+    fn submit(&mut self, in_flight: InFlight) {
+        self.files.submit_deferred();
+        (self.in_flight, self.closed) = (Some(in_flight), true);
+    }
+
+    fn on_written(&mut self, written: Written, now_ns: u64) -> LogPosition {
+        (self.fault, self.failed_bytes, self.closed) = (None, 0, false);
+        (self.chain, self.end) = (written.chain, written.position.offset + written.bytes);
+        if written.is_synced {
+            (self.durable_end, self.synced_ns) = (self.end, now_ns);
+        }
+        written.position
+    }
+
+    fn on_failed(&mut self, fault: FileError, bytes: usize, now_ns: u64) -> FileError {
+        (self.fault, self.failed_bytes, self.retry_ns) = (Some(fault.clone()), bytes, now_ns + RETRY_NS);
+        fault
+    }
+
+    fn write(&mut self, now_ns: u64, must_sync: bool, table: impl FnOnce(&mut Vec<u8>)) -> Result<Written, FileError> {
         let mut table_bytes = Vec::new();
         let needed = self.pending.len().max(self.failed_bytes);
         if self.closed || self.rotate_pending || !self.has_room(needed) {
@@ -199,13 +272,13 @@ impl<F: WalFiles> Wal<F> {
         let (seed, start) = (ChecksumSeed::new(self.id, number), self.end);
         let after_table = start + table_bytes.len() as u32;
         let chain = seed.write_checksums(&mut table_bytes, start, self.durable_end, self.chain);
-        let chain = seed.write_checksums(&mut self.pending, after_table, self.durable_end, chain);
+        let chain = self.pending.write_checksums(seed, after_table, self.durable_end, chain);
         // A failure from here on leaves the segment in an unknown state.
         self.closed = true;
         if !table_bytes.is_empty() {
             self.files.write(number, u64::from(start), &table_bytes)?;
         }
-        self.files.write(number, u64::from(after_table), &self.pending)?;
+        self.files.write_parts(number, u64::from(after_table), &self.pending.parts())?;
         if self.durable_end > self.marked && now_ns >= self.marked_ns + SYNC_MARKER_NS {
             self.write_sync_marker(now_ns)?;
         }
@@ -213,13 +286,8 @@ impl<F: WalFiles> Wal<F> {
         if sync_now {
             self.files.sync(number)?;
         }
-        self.closed = false;
-        self.chain = chain;
-        self.end = after_table + self.pending.len() as u32;
-        if sync_now {
-            (self.durable_end, self.synced_ns) = (self.end, now_ns);
-        }
-        Ok(LogPosition { segment: number, offset: after_table })
+        let position = LogPosition { segment: number, offset: after_table };
+        Ok(Written { position, bytes: self.pending.len() as u32, chain, is_synced: sync_now })
     }
 
     fn has_room(&mut self, bytes: usize) -> bool {
@@ -297,6 +365,19 @@ impl<F: WalFiles> Wal<F> {
 
     /// Preallocates the next segment and writes a sync marker when idle. Call periodically.
     pub fn maintain(&mut self, now_ns: u64) {
+        self.prepare_next_segment(now_ns);
+        if self.marker_due_ns().is_some_and(|due_ns| now_ns >= due_ns) {
+            let is_deferred = self.defer(0);
+            self.sync_and_mark(now_ns);
+            match is_deferred && !self.closed {
+                true => self.submit(InFlight::SyncMarker),
+                false => self.files.discard_deferred(),
+            }
+        }
+    }
+
+    /// Preallocates the next segment once the active one is half full.
+    pub fn prepare_next_segment(&mut self, now_ns: u64) {
         let half_full = u64::from(self.end) > self.capacity / 2;
         if !self.closed
             && half_full
@@ -307,9 +388,6 @@ impl<F: WalFiles> Wal<F> {
                 self.space_error = Some(fault);
                 self.retry_ns = now_ns + RETRY_NS;
             }
-        }
-        if self.marker_due_ns().is_some_and(|due_ns| now_ns >= due_ns) {
-            self.sync_and_mark(now_ns);
         }
     }
 

@@ -1,19 +1,49 @@
 //! The Raft side of the worker loop: proposes entries, persists them and handles the resulting `Ready`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use natsfleet_streams::entry;
 use natsfleet_streams::raft::{CommittedEntry, Notice, Ready, Role, SnapshotEvent};
 use serde_json::json;
 
+use crate::allocator;
 use crate::exchange::events::{unavailable, Event};
 use crate::replication::status;
 use crate::storage::wal::{describe_corruption, META};
 use crate::streams::worker::StreamWorker;
 
+/// The worker blocks on a write that takes longer. Its heartbeats then stop, and other nodes take over its groups.
+const STALL_MAX: Duration = Duration::from_secs(5);
+/// Freed buffers kept for reuse: several times the batches that can be in memory under back-pressure.
+const CACHED_BYTES_MAX: usize = 192 << 20;
+
 impl StreamWorker {
-    /// Writes all pending entries with one fsync and applies those that are committed.
+    /// Lets large writes run in the background. Without this, `commit` always waits for its fsync.
+    pub(super) fn start_wal_thread(&mut self) {
+        allocator::enable_cache(CACHED_BYTES_MAX);
+        let exchange = Arc::clone(&self.exchange);
+        if let Err(error) = self.raft.files().start_thread(move || exchange.wake_worker()) {
+            self.events.warn(format!("the WAL thread could not be started, so streams wait for each fsync: {error}"));
+        }
+    }
+
+    /// Like `commit`, but returns only when no write is in flight.
+    pub(super) fn commit_and_wait(&mut self) {
+        self.commit();
+        while self.raft.is_writing() && self.state != super::State::Halted {
+            self.raft.files().wait_for_write(STALL_MAX);
+            self.commit();
+        }
+    }
+
+    /// Writes all pending entries with one fsync, or leaves them for the next write if one is in flight. Applies the
+    /// entries that are committed.
     pub(super) fn commit(&mut self) {
+        let is_stalled = self.raft.files().writing_for().is_some_and(|duration| duration > STALL_MAX);
+        if self.raft.files().wait_for_write(if is_stalled { Duration::MAX } else { Duration::ZERO }) {
+            self.exchange.release_taken();
+        }
         self.proposer.propose_all(&mut self.raft, &mut self.replicas);
         self.run_maintenance();
         let (now_ns, mut ready) = (self.clock.elapsed_ns(), std::mem::take(&mut self.ready));
@@ -26,8 +56,14 @@ impl StreamWorker {
         // Peers are waiting for acks of the entries just persisted.
         self.peers.send_packets(&mut self.replicas, &self.exchange, &mut ready);
         self.replicas.flush_outgoing(&self.exchange);
-        self.lifecycle.delete_removed_files(&self.raft);
-        if let Some(stamp) = self.stamp.take_if(|_| self.raft.fault().is_none()) {
+        let is_writing = self.raft.is_writing();
+        if !is_writing {
+            self.exchange.release_taken();
+        }
+        if !self.raft.has_unsynced_removals() {
+            self.lifecycle.delete_removed_files(&self.raft);
+        }
+        if let Some(stamp) = self.stamp.take_if(|_| self.raft.fault().is_none() && !is_writing) {
             // If this fails the old stamp stays, which at worst costs another rejoin.
             let _renewed = stamp.renew();
         }

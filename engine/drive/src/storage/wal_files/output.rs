@@ -1,0 +1,173 @@
+//! Writes to the active WAL segment, with direct I/O where the file system supports it.
+//!
+//! The WAL is rarely read back. Bypassing the page cache saves allocating a page for every 4 KiB, and the writeback
+//! work in each fsync.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Alignment of the offset, length and memory of a direct write.
+pub(super) const BLOCK_BYTES: usize = 4096;
+
+/// Bytes that start at an aligned address.
+#[derive(Debug)]
+pub(super) struct AlignedBytes {
+    buffer: Vec<u8>,
+    start: usize,
+}
+
+impl AlignedBytes {
+    /// Concatenates the parts and pads them with zeros to `length`.
+    fn new(first: &[u8], rest: &[&[u8]], length: usize) -> Self {
+        let mut buffer: Vec<u8> = Vec::with_capacity(length + BLOCK_BYTES);
+        let start = buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        buffer.resize(start, 0);
+        buffer.extend_from_slice(first);
+        rest.iter().for_each(|part| buffer.extend_from_slice(part));
+        buffer.resize(start + length, 0);
+        Self { buffer, start }
+    }
+
+    fn as_slice(&self) -> &[u8] {
+        &self.buffer[self.start..]
+    }
+}
+
+/// A file operation that owns its data, so that any thread can perform it.
+#[derive(Debug)]
+pub(super) enum Operation {
+    Write { file: Arc<File>, position: u64, bytes: AlignedBytes },
+    SyncData(Arc<File>),
+    SyncAll(Arc<File>),
+}
+
+impl Operation {
+    /// Performs the operation. Returns the latency of a data sync, including the writes since `since`.
+    fn perform(self, since: Instant) -> io::Result<Option<Duration>> {
+        match self {
+            Self::Write { file, position, bytes } => write(&file, position, bytes.as_slice()).map(|()| None),
+            Self::SyncData(file) => file.sync_data().map(|()| Some(since.elapsed())),
+            Self::SyncAll(file) => file.sync_all().map(|()| None),
+        }
+    }
+}
+
+/// The outcome of a sequence of operations.
+#[derive(Debug)]
+pub(super) struct Performed {
+    pub result: io::Result<()>,
+    /// How long each data sync took, with the writes that it covers.
+    pub sync_latencies: Vec<Duration>,
+}
+
+/// Performs operations in order, up to the first that fails.
+pub(super) fn perform(operations: Vec<Operation>) -> Performed {
+    let (mut sync_latencies, mut since) = (Vec::new(), Instant::now());
+    let result = operations.into_iter().try_for_each(|operation| {
+        if let Some(latency) = operation.perform(since)? {
+            sync_latencies.push(latency);
+            since = Instant::now();
+        }
+        Ok(())
+    });
+    Performed { result, sync_latencies }
+}
+
+fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> {
+    match file.write_all_at(bytes, position) {
+        // Some file systems accept `O_DIRECT` when opening but not when writing, or need a larger alignment.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => {
+            // SAFETY: the descriptor is open for as long as `file` lives, and the call touches no memory of ours.
+            unsafe { libc::fcntl(file.as_raw_fd(), libc::F_SETFL, 0) };
+            file.write_all_at(bytes, position)
+        }
+        written => written,
+    }
+}
+
+/// Turns appends to a segment into writes of whole blocks.
+#[derive(Debug)]
+pub(super) struct SegmentOutput {
+    file: Arc<File>,
+    /// End of the furthest write, and the part of its last block that is in use.
+    end: u64,
+    tail: Vec<u8>,
+}
+
+impl SegmentOutput {
+    /// Opens a segment that has no records yet.
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
+        let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(path);
+        let file = open(libc::O_DIRECT).or_else(|_| open(0))?;
+        Ok(Self { file: Arc::new(file), end: 0, tail: Vec::new() })
+    }
+
+    pub(super) fn file(&self) -> Arc<File> {
+        Arc::clone(&self.file)
+    }
+
+    /// Prepares a write at a block boundary or at the end of the furthest write. It zeroes the rest of its last block.
+    pub(super) fn write(&mut self, offset: u64, parts: &[&[u8]]) -> io::Result<Operation> {
+        let before = match offset % BLOCK_BYTES as u64 {
+            0 => &[][..],
+            _ if offset == self.end => &self.tail,
+            _ => return Err(io::Error::other(format!("a WAL write at offset {offset} is not an append"))),
+        };
+        let position = offset - before.len() as u64;
+        let used = before.len() + parts.iter().map(|part| part.len()).sum::<usize>();
+        let aligned = AlignedBytes::new(before, parts, used.next_multiple_of(BLOCK_BYTES));
+        if position + used as u64 >= self.end {
+            self.end = position + used as u64;
+            self.tail.clear();
+            self.tail.extend_from_slice(&aligned.as_slice()[used - used % BLOCK_BYTES..used]);
+        }
+        Ok(Operation::Write { file: self.file(), position, bytes: aligned })
+    }
+
+    /// Prepares zero-filling the whole blocks within `range`.
+    pub(super) fn zero_fill(&self, range: Range<u64>) -> Operation {
+        let position = range.start.next_multiple_of(BLOCK_BYTES as u64);
+        let length = range.end.saturating_sub(position) as usize / BLOCK_BYTES * BLOCK_BYTES;
+        Operation::Write { file: self.file(), position, bytes: AlignedBytes::new(&[], &[], length) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn appends_keep_earlier_bytes_of_their_first_block() {
+        let path = std::env::temp_dir().join(format!("wal-output-{}", std::process::id()));
+        File::create(&path).unwrap();
+        let mut output = SegmentOutput::open(&path).unwrap();
+        let mut expected = vec![0; BLOCK_BYTES];
+        for (fill, length) in (1..).zip([8, 4088, 0, 100, 9000, 3188, 1]) {
+            let append = output.write(expected.len() as u64, &[&vec![fill; length]]).unwrap();
+            expected.extend(vec![fill; length]);
+            // A sync marker is written between appends.
+            let marker = output.write(0, &[&[fill]]).unwrap();
+            expected[0] = fill;
+            perform(vec![append, marker, Operation::SyncData(output.file())]).result.unwrap();
+        }
+        assert!(output.write(5, &[b"x"]).is_err());
+        expected.resize(expected.len().next_multiple_of(BLOCK_BYTES), 0);
+        assert_eq!(std::fs::read(&path).unwrap(), expected);
+        std::fs::remove_file(path).unwrap();
+    }
+
+    #[test]
+    fn write_that_direct_io_refuses_goes_through_the_page_cache() {
+        let path = std::env::temp_dir().join(format!("wal-output-unaligned-{}", std::process::id()));
+        File::create(&path).unwrap();
+        write(&SegmentOutput::open(&path).unwrap().file(), 1, b"abc").unwrap();
+        assert_eq!(std::fs::read(&path).unwrap(), b"\0abc");
+        std::fs::remove_file(path).unwrap();
+    }
+}
