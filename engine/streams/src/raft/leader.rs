@@ -183,6 +183,8 @@ impl Replica {
     pub(super) fn tick_heartbeat(&mut self, ctx: &mut Context<'_>) {
         let now_ns = ctx.now_ns;
         if self.is_singleton() {
+            // The transferee has left the group, and no later tick would time the transfer out.
+            self.leader_state_mut().into_iter().for_each(|leader_state| leader_state.transferee = None);
             self.due_ns = u64::MAX;
             return;
         }

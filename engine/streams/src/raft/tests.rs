@@ -130,6 +130,22 @@ fn failed_background_write_is_repeated_before_it_commits() {
 }
 
 #[test]
+fn transfer_to_a_departing_voter_does_not_block_the_last_one() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let leader = cluster.leader(7);
+    let other = cluster.nodes[(leader + 1) % 3].peer_id();
+    cluster.nodes[leader].change_members(7, 1, &[leader as u32 + 1], cluster.now_ns).unwrap();
+    while cluster.nodes[leader].status(7, cluster.now_ns).unwrap().voters.len() > 1 {
+        cluster.run(1);
+    }
+    cluster.nodes[leader].transfer_leadership(7, other, cluster.now_ns).unwrap();
+    cluster.run(3000);
+    assert_eq!(cluster.nodes[leader].propose(7, vec![1], cluster.now_ns).map(drop), Ok(()));
+}
+
+#[test]
 fn full_disk_rejects_proposals_until_space_is_freed() {
     let files = MemoryFiles::default();
     let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
