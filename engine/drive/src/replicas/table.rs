@@ -25,8 +25,8 @@ use crate::replicas::quotas::{Quotas, StreamUsage};
 use crate::replicas::replica::Replica;
 use crate::storage::block_files::StreamFiles;
 
-/// Target entry size. Larger batches are split into several entries.
-const ENTRY_BYTES_MAX: usize = 4 << 20;
+/// Target entry size. Further batches start a new entry, because growing a large one would copy it.
+const ENTRY_BYTES_MAX: usize = 256 << 10;
 
 /// The open streams and the work that each has pending.
 pub(crate) struct Replicas {

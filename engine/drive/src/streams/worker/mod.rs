@@ -2,7 +2,7 @@
 //!
 //! Each iteration takes all pending input, builds one log entry per stream, writes and fsyncs the WAL once, applies
 //! committed entries, and passes the responses and deliveries to the forwarding thread as a batch. The next batch
-//! accumulates during the fsync.
+//! accumulates during the fsync. A large write runs on the WAL thread, and iterations continue meanwhile.
 //!
 //! The worker decides only the order of these steps. Each part owns its state and borrows the parts that it acts on.
 
@@ -99,6 +99,7 @@ impl StreamWorker {
         let dirs = StreamDirs::new(&node.directory, node.keys.clone());
         dirs.check_versions()?;
         let mut files = WalDir::open(&node.directory.join("log"), node.keys.clone())?;
+        files.write_through(node.sync_interval.is_zero());
         let reserve = files.reserve.insert(Reserve::open(&node.directory)?);
         let wal_size = WalSize::for_usage(0, reserve.disk().map_or(u64::MAX, |disk| disk.total));
         let seed = natsfleet_core::collections::hash::Rng::new(clock.wall_ns() as u64).next_u64();
@@ -168,8 +169,9 @@ impl StreamWorker {
 
     /// Runs until stopped.
     pub(super) fn run(&mut self) {
+        self.start_wal_thread();
         while self.state == State::Running {
-            let timeout = self.timeout();
+            let timeout = self.timeout().into_iter().chain(crate::allocator::release_unused()).min();
             self.run_once(timeout);
         }
         if self.state == State::Stopping {
@@ -185,11 +187,17 @@ impl StreamWorker {
         if inbox.stop {
             self.state = State::Stopping;
         }
+<<<<<<< Updated upstream
         if inbox.was_overloaded() {
             // Publishers can fill the next batch while this one is written.
             self.exchange.wake_forwarder();
         }
         self.direct_gets.renew(self.exchange.has_output_backlog());
+=======
+        if !self.exchange.has_output_backlog() {
+            self.direct_gets.renew_output();
+        }
+>>>>>>> Stashed changes
         for messages in inbox.intake {
             self.dispatch(&messages);
             self.exchange.recycle(messages);
@@ -393,11 +401,11 @@ impl StreamWorker {
         for &group in &group_ids {
             self.replicas.update(group, |stream, effects| stream.set_transferring(true, effects));
         }
-        self.commit();
+        self.commit_and_wait();
         for group in final_checkpoints(&self.replicas) {
             self.checkpoints.checkpoint_fully(&mut self.raft, &mut self.replicas, group);
         }
-        self.commit();
+        self.commit_and_wait();
         self.raft.close(self.clock.elapsed_ns());
     }
 }
