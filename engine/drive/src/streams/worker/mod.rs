@@ -187,17 +187,7 @@ impl StreamWorker {
         if inbox.stop {
             self.state = State::Stopping;
         }
-<<<<<<< Updated upstream
-        if inbox.was_overloaded() {
-            // Publishers can fill the next batch while this one is written.
-            self.exchange.wake_forwarder();
-        }
         self.direct_gets.renew(self.exchange.has_output_backlog());
-=======
-        if !self.exchange.has_output_backlog() {
-            self.direct_gets.renew_output();
-        }
->>>>>>> Stashed changes
         for messages in inbox.intake {
             self.dispatch(&messages);
             self.exchange.recycle(messages);
