@@ -17,8 +17,13 @@ use crate::replication::leader_transfer::LeaderTransfers;
 use crate::replication::peers::Peers;
 use crate::storage::wal::Raft;
 
-/// A node requests one digest per interval, which bounds the reading at 10 MiB/s.
+/// A node requests digests of about `REQUEST_BYTES` per interval, which bounds the reading at 10 MiB/s.
 const REQUEST_NS: u64 = 100_000_000;
+const REQUEST_BYTES: u64 = 1 << 20;
+/// What a stream and each of its messages and consumers count against that, beyond the stored bytes.
+const STREAM_BYTES: u64 = 16 << 10;
+const MESSAGE_BYTES: u64 = 128;
+const CONSUMER_BYTES: u64 = 1 << 10;
 /// How long after a change a stream is compared.
 const DELAY_NS: u64 = 5_000_000_000;
 /// Each digest covers all consumers, so a stream waits this much longer per consumer for its next one.
@@ -130,16 +135,24 @@ impl Scrubber {
         }
     }
 
-    /// Requests the next digest if one is due.
+    /// Requests the digests that are due. Those of small streams go together, to share an fsync and their packets.
     pub(crate) fn request_digests(&mut self, raft: &Raft, replicas: &mut Replicas, is_disk_full: bool) {
         let now_ns = self.clock.elapsed_ns();
-        while self.due_ns().is_some_and(|due_ns| due_ns <= now_ns) {
+        if now_ns < self.next_request_ns {
+            return;
+        }
+        let mut bytes = 0;
+        while bytes < REQUEST_BYTES && self.queue.first().is_some_and(|(due_ns, _)| *due_ns <= now_ns) {
             let Some((_, group)) = self.queue.pop_first() else { return };
             let Some(scan) = self.scans.get_mut(&group) else { continue };
             let has_peers = raft.status(group, now_ns).is_some_and(|view| !view.followers.is_empty());
             scan.is_queued = false;
             if has_peers && !is_disk_full && replicas.contains(group) {
-                replicas.update(group, |stream, effects| stream.request_digest(scan.next, effects));
+                replicas.update(group, |stream, effects| {
+                    bytes += STREAM_BYTES + stream.bytes() + stream.messages() * MESSAGE_BYTES;
+                    bytes += stream.total_consumers() as u64 * CONSUMER_BYTES;
+                    stream.request_digest(scan.next, effects);
+                });
                 self.next_request_ns = now_ns + REQUEST_NS;
             }
         }

@@ -8,6 +8,9 @@ use super::progress::LeaderState;
 use super::replica::{Context, RaftState, Replica};
 use super::types::PeerId;
 
+/// The early pre-vote of a new group is repeated after this fraction of the election timeout.
+const EARLY_RETRY_DIVISOR: u64 = 128;
+
 impl Replica {
     /// Starts the replica. The first election timeout is staggered by group and voter position, which spreads leaders
     /// across nodes.
@@ -17,14 +20,28 @@ impl Replica {
             return self.campaign(false, false, ctx);
         }
         self.shorten_election_timeout(ctx);
+        if self.term == 0 && self.election_rank() == 1 && self.members().is_voter(self.me) && self.is_promotable() {
+            self.early_campaign_until_ns = std::mem::replace(&mut self.due_ns, ctx.now_ns);
+        }
+    }
+
+    /// Returns the order, from 1, in which this replica campaigns when the group is known to have no leader.
+    fn election_rank(&self) -> usize {
+        let voters = &self.members().voters;
+        let position = voters.iter().position(|peer| *peer == self.me).unwrap_or(voters.len());
+        (position + self.group as usize) % voters.len().max(1) + 1
+    }
+
+    /// Returns whether this replica of a new group is waiting for the others to be created. Its pre-vote then needs
+    /// every voter, so that the group does not start with a replica that has missed the first entries.
+    fn is_campaigning_early(&self, now_ns: u64) -> bool {
+        self.term == 0 && now_ns < self.early_campaign_until_ns
     }
 
     /// Sets a short election timeout, for when the group is known to have no leader.
     fn shorten_election_timeout(&mut self, ctx: &mut Context<'_>) {
         self.last_contact_ns = 0;
-        let voters = &self.members().voters;
-        let position = voters.iter().position(|peer| *peer == self.me).unwrap_or(voters.len());
-        let rank = (position + self.group as usize) % voters.len().max(1) + 1;
+        let rank = self.election_rank();
         let step_ns = ctx.settings.election_timeout_ns / 8;
         self.due_ns = ctx.now_ns + rank as u64 * step_ns + u64::from(ctx.rng.below(step_ns as u32));
     }
@@ -39,6 +56,12 @@ impl Replica {
         }
         if self.recovery.diverged {
             return self.reset_election_timeout(ctx);
+        }
+        if self.is_campaigning_early(ctx.now_ns) {
+            self.campaign(true, false, ctx);
+            let retry_ns = ctx.now_ns + ctx.settings.election_timeout_ns / EARLY_RETRY_DIVISOR;
+            self.due_ns = retry_ns.min(self.early_campaign_until_ns);
+            return;
         }
         self.state = RaftState::Follower(None);
         if self.started && self.try_recovery(ctx) {
@@ -198,6 +221,7 @@ impl Replica {
         let votes = votes.clone();
         let has_voted = |peer| votes.contains(&(peer, true));
         let has_won = match self.recovery.electorate.as_slice() {
+            [] if self.is_campaigning_early(ctx.now_ns) => self.members().voters.iter().copied().all(has_voted),
             [] => self.members().has_quorum(has_voted),
             electorate => electorate.iter().copied().all(has_voted),
         };

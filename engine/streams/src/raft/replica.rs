@@ -93,6 +93,8 @@ pub struct Replica {
     /// The group is idle and runs no timers.
     pub quiesced: bool,
     pub due_ns: u64,
+    /// Until this time, the first voter of a new group campaigns ahead of its election timeout.
+    pub early_campaign_until_ns: u64,
     pub last_contact_ns: u64,
     pub incoming_snapshot: Option<IncomingSnapshot>,
     pub recovery: Recovery,
@@ -132,6 +134,7 @@ impl Replica {
             started: false,
             quiesced: false,
             due_ns: 0,
+            early_campaign_until_ns: 0,
             last_contact_ns: 0,
             incoming_snapshot: None,
             recovery: Recovery::default(),

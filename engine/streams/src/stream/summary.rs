@@ -18,6 +18,11 @@ impl<B: BlockStorage> Stream<B> {
         state
     }
 
+    /// Counts the stored messages.
+    pub fn messages(&self) -> u64 {
+        self.contents.store().totals().messages
+    }
+
     /// Counts the consumers, including the direct consumers of mirrors and sources.
     pub fn total_consumers(&self) -> usize {
         self.contents.consumers().names().len()
