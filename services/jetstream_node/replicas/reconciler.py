@@ -315,8 +315,9 @@ class Reconciler:
             return
         if step is Step.REMOVE or assignment is None:
             reason = await self._quarantine_reason(group, assignment)
-            # A meta entry that is not applied yet may have reassigned the stream to this node.
-            await self._coordinator.catch_up()
+            if not self._machine.was_deleted(group):
+                # A meta entry that is not applied yet may have reassigned the stream to this node.
+                await self._coordinator.catch_up()
             if self._next_step(group, replica) is not Step.REMOVE:
                 return
             if reason:

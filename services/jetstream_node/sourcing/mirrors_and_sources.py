@@ -7,14 +7,16 @@ creates the consumer, recreates it after a sequence gap or a stall, and deletes 
 from __future__ import annotations
 
 import itertools
+from collections import defaultdict
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
 from services.jetstream_node.meta.state_machine import MetaStateMachine
 from services.jetstream_node.schema.errors import ApiError
 from services.jetstream_node.schema.fields import JsonObject
+from services.jetstream_node.schema.stream_config import StreamSource
 from services.jetstream_node.sourcing.link import REQUEST_TIMEOUTS_S, Link
 from services.jetstream_node.sourcing.origin_client import OriginClient
 from services.jetstream_node.storage import queries
@@ -27,6 +29,17 @@ from services.shared.telemetry.log import Logger
 
 HANDOVER_TIMEOUT_S: Final = 30.0
 """How long the consumer of a changed source keeps the origin's messages for its successor."""
+
+
+class _SourceKey(NamedTuple):
+    """Narrows the search for a source among thousands."""
+
+    name: str
+    filter_subject: str
+
+
+def _key(source: StreamSource) -> _SourceKey:
+    return _SourceKey(source.name, source.filter_subject)
 
 
 class SourceLinks:
@@ -57,20 +70,23 @@ class SourceLinks:
 
     def start(self, account: Account, stream: Stream) -> None:
         """Match the links to the configuration of a new or updated stream. Unchanged sources stay connected."""
-        previous = list(self._links.pop(stream.group, ()))
+        previous = defaultdict[_SourceKey, list[Link]](list)
+        for old in self._links.pop(stream.group, ()):
+            previous[_key(old.origin.source)].append(old)
         links = []
         for source in [] if is_staged(stream.config) else list_sources(stream.config):
             in_memory = self._machine.store_format == 1  # after a rollback, no other consumer could be reopened
             origin = OriginClient(self._requester, account, stream, source, domain=self._domain, in_memory=in_memory)
-            if link := next((link for link in previous if link.update(origin)), None):
-                previous.remove(link)
+            similar = previous[_key(source)]
+            if link := next((link for link in similar if link.update(origin)), None):
+                similar.remove(link)
             else:
                 link = Link(next(self._numbers), origin, self._store, self._log)
                 self._nursery.start_soon(link.run, self._enabled)
             links.append(link)
         if links:
             self._links[stream.group] = links
-        for link in previous:
+        for link in itertools.chain.from_iterable(previous.values()):
             link.cancel()
             self._nursery.start_soon(self._delete_consumer, link, links)
 
@@ -98,8 +114,10 @@ class SourceLinks:
         links = self._links.get(stream.group)
         if links is None:
             return {}
-        states = (await self._store.query(stream.group, queries.Sources())).sources
-        infos = [link.build_info(states) for link in links]
+        states = defaultdict[_SourceKey, list[queries.SourceView]](list)
+        for state in (await self._store.query(stream.group, queries.Sources())).sources:
+            states[_key(state.config)].append(state)
+        infos = [link.build_info(states[_key(link.origin.source)]) for link in links]
         return {"mirror": infos[0]} if links[0].origin.is_mirror else {"sources": infos}
 
     async def _delete_consumer(self, link: Link, remaining: Sequence[Link]) -> None:
