@@ -90,6 +90,11 @@ impl Nodes {
         nodes.map(|(node, _)| *node).collect()
     }
 
+    /// Returns whether `node` is this node or is known to share a group with it.
+    pub fn shares_group(&self, node: u32) -> bool {
+        node == self.me || self.peers.get(&node).is_some_and(|peer| peer.shares_group)
+    }
+
     /// Sets the nodes that share a group with this one.
     pub fn set_peers(&mut self, nodes: impl Iterator<Item = u32>) {
         self.peers.values_mut().for_each(|peer| peer.shares_group = false);
