@@ -180,9 +180,8 @@ class WorkerClient:
         """
 
         def send(request_id: int) -> None:
-            self._worker.propose(
-                json.dumps({**to_json(entry), "by": [self.incarnation, request_id]}).encode(), request_id
-            )
+            data = json.dumps({**to_json(entry), "by": [self.incarnation, request_id]}).encode()
+            self._defer(partial(self._worker.propose, data, request_id))
 
         return await self._request(send)
 

@@ -215,7 +215,11 @@ impl<F: WalFiles> MultiRaft<F> {
             }
         }
         self.with_replica(group, now_ns, |replica, ctx| replica.start(ctx));
-        self.membership_changed = true;
+        // A refresh visits all groups, so it is skipped unless this one brings a new node.
+        if let Some(members) = self.replicas.get(&group).map(|replica| replica.members()) {
+            let mut nodes = members.all().map(|peer| peer.node).chain(members.target_nodes.iter().copied());
+            self.membership_changed |= nodes.any(|node| !self.nodes.shares_group(node));
+        }
     }
 
     /// Removes a group from this node. The stream's files may be deleted only once `has_unsynced_removals` is false.
@@ -226,7 +230,7 @@ impl<F: WalFiles> MultiRaft<F> {
             self.removed.push((group, replica.serial.wrapping_add(1)));
             self.with_timers.remove(&group);
             self.catch_up.set_lagging(group, 0);
-            self.membership_changed = true;
+            self.membership_changed |= !replica.is_singleton();
         }
     }
 

@@ -165,6 +165,22 @@ fn full_disk_rejects_proposals_until_space_is_freed() {
 }
 
 #[test]
+fn new_group_elects_its_leader_once_all_replicas_exist() {
+    let mut cluster = Cluster::new(3);
+    let voters: Vec<PeerId> = cluster.nodes.iter().map(|node| node.peer_id()).collect();
+    for node in 0..3 {
+        assert!(cluster.nodes.iter().all(|node| node.term(3) == 0));
+        cluster.nodes[node].create(3, &voters, cluster.now_ns);
+        cluster.run(30);
+    }
+    assert_eq!(cluster.leader(3), 0);
+    // Without the third replica, the election timeout applies.
+    cluster.nodes[..2].iter_mut().for_each(|node| node.create(6, &voters, cluster.now_ns));
+    cluster.run(300);
+    assert_eq!(cluster.leader(6), 0);
+}
+
+#[test]
 fn idle_groups_quiesce() {
     let mut cluster = Cluster::new(3);
     (0..1000).for_each(|group| cluster.create(group));
