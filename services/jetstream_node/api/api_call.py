@@ -20,6 +20,8 @@ class ApiCall(Struct):
     event: Delivery
     attempts: int = 0
     prepared: SyncHandler | None = None
+    lock_scope: str = ""
+    """The consumer that a mutation has locked. Empty if it has locked the whole stream."""
 
     def to_request(self, now_ns: int) -> Request:
         """Return the request as a handler sees it at wall-clock time `now_ns`."""

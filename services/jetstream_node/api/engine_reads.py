@@ -97,8 +97,8 @@ class EngineReads:
             return
         name, pattern = call.endpoint.lock_scope(call.args), call.endpoint.pattern
         if call.endpoint.is_mutation and pattern.startswith("CONSUMER."):
-            # Without a name in the subject, the body may name any consumer.
-            for each in [name] if name else {*grants.described, *grants.pending} - {_STREAM}:
+            # A request that locks the whole stream may have changed any consumer.
+            for each in [call.lock_scope] if call.lock_scope else {*grants.described, *grants.pending} - {_STREAM}:
                 self._revoke_consumer(grants, each)
         elif grants.pending.get(name) is call:
             del grants.pending[name]

@@ -14,6 +14,7 @@ from services.jetstream_node.api.calls import SYSTEM_ENDPOINTS
 from services.jetstream_node.api.dispatcher import ApiDispatcher, Response, list_api_filters, prepare_batch
 from services.jetstream_node.api.engine_reads import EngineReads
 from services.jetstream_node.api.handlers import BatchHandler, SyncHandler
+from services.jetstream_node.api.lock_scopes import LockScopes
 from services.jetstream_node.api.locks import StreamLock, StreamLocks
 from services.jetstream_node.api.parking import RequestParking
 from services.jetstream_node.api.queues import OverloadReporter, RequestQueue
@@ -69,6 +70,7 @@ class ApiServer:
         self._prefixes = api_prefixes(settings.domain)
         self._subscribed: set[int] = set()
         self._locks = StreamLocks()
+        self._lock_scopes = LockScopes()
         self._handoffs: RequestHandoff[ApiCall] = RequestHandoff()
         self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
@@ -176,7 +178,8 @@ class ApiServer:
             self._answer(call, call.prepared)
             return False
         if endpoint.is_mutation:
-            lock = self._locks.enqueue((account.number, call.args[0]), endpoint.lock_scope(call.args))
+            call.lock_scope = self._lock_scopes.choose(call)
+            lock = self._locks.enqueue((account.number, call.args[0]), call.lock_scope)
             self._nursery.start_soon(self._handle_locked, call, lock, name="api")
             return True
         if call.attempts or not self._needs_no_task(call):

@@ -132,7 +132,7 @@ class WorkerClient:
                 self._resolve(request_id, ApiError(failure.err_code, failure.description, code=failure.code))
             case RequestCompleted(request_id, response):
                 assert response is not None, "a successful request has a response"
-                self._resolve(request_id, json.loads(response))
+                self._resolve(request_id, msgspec.json.decode(response))
             case ArchiveChunk(request_id, next_seq, data):
                 self._resolve(request_id, (next_seq, data))
             case StreamNotification(group, text):

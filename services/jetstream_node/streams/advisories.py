@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec import Struct, field, to_builtins
 
 from services.jetstream_node.streams.subjects import short_hash
-from services.shared.wire.json_text import encode_json
+from services.shared.wire.json_text import encode_large_json
 
 _PREFIX: Final = "$JS.EVENT.ADVISORY"
 _METRIC: Final = "$JS.EVENT.METRIC"
@@ -68,7 +68,7 @@ class Advisory(Struct, frozen=True, kw_only=True):
         """Encode the advisory as JSON."""
         head = {"type": f"{_TYPE}.{self.family}.v1.{self.kind}", "id": advisory_id, "timestamp": timestamp}
         head |= {"account": self.account} if in_system else {}
-        return encode_json(head | dict(self.payload) | ({"domain": domain} if domain else {}))
+        return encode_large_json(head | dict(self.payload) | ({"domain": domain} if domain else {}))
 
 
 def stream_action(stream: str, action: str) -> Advisory:
