@@ -11,7 +11,14 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.jetstream.test_replication import read_all
-from tests.faults.campaign.corruption import Corruption, StaleChunks, corrupt_files, flip_bit, truncate
+from tests.faults.campaign.corruption import (
+    Corruption,
+    StaleChunks,
+    corrupt_files,
+    flip_bit,
+    iter_store_files,
+    truncate,
+)
 from tests.faults.campaign.node_faults import ACKS_BETWEEN_FAULTS
 from tests.faults.campaign.publishers import run_publishers, wait_for_acks
 from tests.faults.campaign.variants import variants
@@ -34,7 +41,8 @@ async def test_j4_corrupt_replica_is_rebuilt_and_can_lead(pattern: str, tmp_path
                 await js.publish("KEPT.a", b"message %d" % number)
         victim = next(name for name in cluster.names if name not in ("n1", info["cluster"]["leader"]))
         await cluster.wait_caught_up("KEPT", via="n1")
-        await cluster.kill(victim)
+        # A small stream has files only after a checkpoint, which a clean stop writes.
+        await (cluster.stop(victim) if pattern == STREAMS else cluster.kill(victim))
         assert corrupt_files(cluster.store(victim), pattern, corrupt=flip_bit, rng=random.Random(4)) > 0
         await cluster.start(victim)
         await cluster.wait_caught_up("KEPT", via="n1")
@@ -47,6 +55,11 @@ async def corrupt_minority(cluster: JetStreamCluster, corruption: str, folder: P
     rng = random.Random(number)
     names, patterns = rng.sample(cluster.names, 2), FILE_SETS[number % len(FILE_SETS)]
     corrupters: dict[str, Corruption] = dict.fromkeys(names, flip_bit if corruption == "flipped bits" else truncate)
+    for name in names:
+        if not any(iter_store_files(cluster.store(name), STREAMS)):
+            await cluster.stop(name)  # writes the stream's first files
+            await cluster.start(name)
+            await cluster.wait_caught_up("KEPT", via=name, count=5)
     if corruption == "stale chunks":
         await cluster.kill(*names)
         corrupters = {name: StaleChunks(cluster.store(name), folder / f"{name}-{number}") for name in names}
