@@ -157,6 +157,9 @@ impl ApiReads {
         if has_waited || exchange.queued_output_bytes() < OUTPUT_BYTES {
             self.output.clear();
             self.renewed_ns = now_ns;
+        } else {
+            // It measures the link only when it runs.
+            exchange.wake_forwarder();
         }
         let mut queues = std::mem::take(&mut self.queues);
         queues.retain(|&account, queue| {
