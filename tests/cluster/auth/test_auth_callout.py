@@ -39,7 +39,9 @@ Kinds = tuple[ServerKind, ServerKind]
 async def check_remote_service(*, serving: Server, asking: Server, dial: Dial, login: Dial) -> None:
     """Log in on one server with the service on another. The first request must succeed."""
     service = await CalloutService(await login(serving, **SERVICE_LOGIN)).open()
-    await wait_for_delivery(await login(asking, **SERVICE_LOGIN), service.client, "probe")
+    probe = await login(asking, **SERVICE_LOGIN)
+    await wait_for_delivery(probe, service.client, "probe")
+    await wait_for_delivery(service.client, probe, "probe.back")  # a gateway has one connection per direction
     for _ in range(2):
         client = await dial(asking)
         request = await service.start_login(client, user="alice")
