@@ -95,6 +95,8 @@ class ApiEndpoint:
             ("STREAM.CREATE", "STREAM.UPDATE", "CONSUMER.CREATE", "CONSUMER.DURABLE")
         )
         """Whether the request is safe to execute twice."""
+        self.is_step_down: Final = ".LEADER.STEPDOWN" in pattern
+        """Whether the request asks a leader to transfer its leadership."""
         self._wildcards = pattern.count("*")
 
     def accepts(self, args: tuple[str, ...]) -> bool:

@@ -3,6 +3,9 @@
 Each node defers a request to the node it believes is the leader, so the old and the new leader may each defer to the
 other. The old leader therefore sends a notice for every request it defers, and the new leader executes the request if
 it deferred it too. The notice and the request may arrive in either order.
+
+A request to step down can reach a slow node after it has made that node the leader. The node that executes one
+therefore sends a receipt, and no other node executes it.
 """
 
 from __future__ import annotations
@@ -74,6 +77,42 @@ class RequestHandoff(Generic[Request]):
         return None
 
 
+class StepDownReceipts:
+    """Matches requests to step down with receipts. Each receipt cancels one request, as a reply subject may be reused."""
+
+    __slots__ = ("_deferred", "_receipts")
+
+    def __init__(self) -> None:
+        self._deferred: dict[RequestKey, tuple[int, None]] = {}
+        self._receipts: dict[RequestKey, tuple[int, None]] = {}
+
+    def on_receipt(self, key: RequestKey, now_ns: int) -> None:
+        """Record that another node has executed a request."""
+        _match(key.canonical(), now_ns, counterparts=self._deferred, unmatched=self._receipts)
+
+    def on_deferred(self, key: RequestKey, now_ns: int) -> None:
+        """Record that this node has left a request to another."""
+        _match(key.canonical(), now_ns, counterparts=self._receipts, unmatched=self._deferred)
+
+    def take(self, key: RequestKey, now_ns: int) -> bool:
+        """Return whether another node has executed the request."""
+        _evict(self._receipts, now_ns)
+        return self._receipts.pop(key.canonical(), None) is not None
+
+
+def _match(
+    key: RequestKey,
+    now_ns: int,
+    *,
+    counterparts: dict[RequestKey, tuple[int, None]],
+    unmatched: dict[RequestKey, tuple[int, None]],
+) -> None:
+    _evict(counterparts, now_ns)
+    if counterparts.pop(key, None) is None:
+        unmatched[key] = now_ns, None
+        _evict(unmatched, now_ns)
+
+
 def _evict(entries: dict[RequestKey, tuple[int, Any]], now_ns: int) -> None:
     """Drop expired and excess entries. `entries` is ordered by time."""
     while entries and (len(entries) > ENTRIES_MAX or next(iter(entries.values()))[0] + RETENTION_NS < now_ns):
@@ -91,6 +130,22 @@ def decode_handoff(data: bytes) -> tuple[Transferee, RequestKey] | None:
         match json.loads(data):
             case [int(node_id), int(term), str(account), str(subject), str(reply)]:
                 return Transferee(node_id, term), RequestKey(account, subject, reply)
+    except ValueError:
+        pass
+    return None
+
+
+def encode_receipt(node_id: int, key: RequestKey) -> bytes:
+    """Encode a receipt for a request to step down. Earlier releases ignore it as a malformed handoff notice."""
+    return encode_json(["executed", node_id, key.account, key.subject, key.reply])
+
+
+def decode_receipt(data: bytes, *, local_id: int) -> RequestKey | None:
+    """Return the request that a receipt from another node names, or None for any other message."""
+    try:
+        match json.loads(data):
+            case ["executed", int(node_id), str(account), str(subject), str(reply)] if node_id != local_id:
+                return RequestKey(account, subject, reply)
     except ValueError:
         pass
     return None

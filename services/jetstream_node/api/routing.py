@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from enum import Enum, auto
 from typing import Final
 
@@ -23,6 +24,8 @@ OFFLINE_DELAY_S: Final = 0.5
 """Delay before reporting that all hosts of a stream are offline."""
 REJOIN_DELAY_S: Final = 2.0
 """Longer delay used when a host has just rejoined and may still respond."""
+RECEIPT_DELAY_S: Final = 0.25
+"""A new leader steps down no sooner than this."""
 _NOT_REPEATABLE: Final = ("STREAM.PURGE.*",)
 """Requests that must not be repeated later, because they would affect messages stored in between."""
 _OFFLINE_ERRORS: Final = {
@@ -151,10 +154,16 @@ class RequestRouter:
 
     def is_step_down_of_peer(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
         """Return whether the request asks another node to step down. Call on arrival: it may make this node the leader."""
-        if ".LEADER.STEPDOWN" not in endpoint.pattern:
+        if not endpoint.is_step_down:
             return False
         group = self._group(account, endpoint, args)
         return self._leaders.leader_of(group) not in (0, self.local_id)
+
+    async def wait_for_receipts(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> None:
+        """After an election, wait for the previous leader's receipts, which can arrive behind the result."""
+        led_s = (time.time_ns() - self._leaders.since_ns(self._group(account, endpoint, args))) / 1e9
+        if 0 <= led_s < RECEIPT_DELAY_S and not self._standalone:
+            await trio.sleep(RECEIPT_DELAY_S - led_s)
 
     def transferee(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> Transferee | None:
         """Return the node that just took over the request's group from this one. It may not know that yet."""

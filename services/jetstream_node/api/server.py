@@ -18,7 +18,15 @@ from services.jetstream_node.api.lock_scopes import LockScopes
 from services.jetstream_node.api.locks import StreamLock, StreamLocks
 from services.jetstream_node.api.parking import RequestParking
 from services.jetstream_node.api.queues import OverloadReporter, RequestQueue
-from services.jetstream_node.api.request_handoff import RequestHandoff, RequestKey, decode_handoff, encode_handoff
+from services.jetstream_node.api.request_handoff import (
+    RequestHandoff,
+    RequestKey,
+    StepDownReceipts,
+    decode_handoff,
+    decode_receipt,
+    encode_handoff,
+    encode_receipt,
+)
 from services.jetstream_node.api.request_info import parse_requester_account
 from services.jetstream_node.api.responses import ResponseSender
 from services.jetstream_node.api.routing import RequestRouter, Route
@@ -41,6 +49,11 @@ ATTEMPTS_MAX: Final = 5
 class _BatchKey(Struct, frozen=True):
     account: int
     pattern: str
+
+
+def _request_key(call: ApiCall) -> RequestKey:
+    subject, reply = call.event.subject.decode(errors="replace"), call.event.reply.decode(errors="replace")
+    return RequestKey(call.account.name, subject, reply)
 
 
 class ApiServer:
@@ -72,6 +85,7 @@ class ApiServer:
         self._locks = StreamLocks()
         self._lock_scopes = LockScopes()
         self._handoffs: RequestHandoff[ApiCall] = RequestHandoff()
+        self._receipts = StepDownReceipts()
         self._request_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._info_queues: dict[int, RequestQueue[ApiCall]] = {}
         self._batches: dict[_BatchKey, list[ApiCall]] = {}
@@ -257,6 +271,8 @@ class ApiServer:
         """Execute a request. Return None if this node should not respond."""
         account, endpoint, args = call.account, call.endpoint, call.args
         while await self._router.should_handle(account, endpoint, args):
+            if endpoint.is_step_down and not await self._claim_step_down(call):
+                return None
             call.attempts += 1
             response = await self._dispatch(call)
             failed = response is not None and response.err_code == ErrorCode.UNAVAILABLE
@@ -278,23 +294,39 @@ class ApiServer:
 
     # Request handoff during a leadership transfer.
 
+    async def _claim_step_down(self, call: ApiCall) -> bool:
+        """Return False if another node has executed the request. Otherwise send the receipt for it."""
+        await self._router.wait_for_receipts(call.account, call.endpoint, call.args)
+        key = _request_key(call)
+        if self._receipts.take(key, time.monotonic_ns()):
+            return False
+        if not await self._router.should_handle(call.account, call.endpoint, call.args):
+            self._leave(call)
+            return False
+        if key.reply:
+            self._publisher.broadcast(self._handoff_subject, encode_receipt(self._router.local_id, key))
+        return True
+
     def _leave(self, call: ApiCall) -> None:
         self._defer(call, transferee=self._router.transferee(call.account, call.endpoint, call.args))
 
     def _defer(self, call: ApiCall, *, transferee: Transferee | None) -> None:
         """Leave a request to another node. Notify `transferee`, which may not know yet that it is the leader."""
-        subject, reply, message = call.event.subject, call.event.reply, call.event.data
-        if not reply or self._publisher.system is None:
+        if not call.event.reply or self._publisher.system is None:
             return
-        key = RequestKey(call.account.name, subject.decode(errors="replace"), reply.decode(errors="replace"))
+        key = _request_key(call)
+        if call.endpoint.is_step_down:
+            self._receipts.on_deferred(key, time.monotonic_ns())
         if transferee is not None:
             self._publisher.broadcast(self._handoff_subject, encode_handoff(transferee, key))
-        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=len(message))
+        term = self._handoffs.defer(key, call, time.monotonic_ns(), size_bytes=len(call.event.data))
         if term:
             self._nursery.start_soon(self._resume, call, term)
 
     def _on_handoff(self, data: bytes) -> None:
-        """Handle the previous leader's notice that it deferred a request."""
+        """Handle the previous leader's notice that it deferred a request, or its receipt for one."""
+        if (executed := decode_receipt(data, local_id=self._router.local_id)) is not None:
+            self._receipts.on_receipt(executed, time.monotonic_ns())
         handoff = decode_handoff(data)
         if handoff is None or handoff[0].node_id != self._router.local_id:
             return

@@ -8,8 +8,11 @@ from services.jetstream_node.api.request_handoff import (
     RETENTION_NS,
     RequestHandoff,
     RequestKey,
+    StepDownReceipts,
     decode_handoff,
+    decode_receipt,
     encode_handoff,
+    encode_receipt,
 )
 from services.jetstream_node.cluster.leaders import Transferee
 
@@ -52,3 +55,26 @@ def test_notice_encoding() -> None:
     assert decode_handoff(encode_handoff(Transferee(3, 5), KEY)) == (Transferee(3, 5), KEY)
     for other in (b"", b"{}", b'[1,2,"A"]', b"\xff"):
         assert decode_handoff(other) is None
+
+
+STEP_DOWN = RequestKey("A", "$JS.API.STREAM.LEADER.STEPDOWN.S", "inbox")
+
+
+def test_receipt_cancels_one_late_step_down():
+    receipts = StepDownReceipts()
+    receipts.on_receipt(STEP_DOWN, 1)
+    assert [receipts.take(STEP_DOWN, 2), receipts.take(STEP_DOWN, 3)] == [True, False]
+
+
+def test_reply_subject_can_be_reused_for_the_next_step_down():
+    for order in (("on_receipt", "on_deferred"), ("on_deferred", "on_receipt")):
+        receipts = StepDownReceipts()
+        for method in order:
+            getattr(receipts, method)(STEP_DOWN, 1)
+        assert not receipts.take(STEP_DOWN, 2)
+
+
+def test_receipt_is_for_other_nodes_and_is_no_handoff_notice():
+    data = encode_receipt(7, STEP_DOWN)
+    assert (decode_receipt(data, local_id=8), decode_receipt(data, local_id=7)) == (STEP_DOWN, None)
+    assert decode_handoff(data) is None
