@@ -74,7 +74,7 @@ pub enum Command {
         /// Server process IDs.
         pids: Vec<u32>,
         /// The load to generate.
-        load: Load,
+        load: Box<Load>,
     },
 }
 
@@ -133,7 +133,11 @@ pub fn parse(arguments: impl Iterator<Item = String>) -> Result<Command> {
         },
         _ => {
             let load = parse_load(&kind, &mut options)?;
-            Command::Run { endpoints: parse_endpoints(&mut options, &load)?, pids: options.pids()?, load }
+            Command::Run {
+                endpoints: parse_endpoints(&mut options, &load)?,
+                pids: options.pids()?,
+                load: Box::new(load),
+            }
         }
     };
     options.finish()?;
@@ -367,7 +371,7 @@ mod tests {
         else {
             panic!("not a run");
         };
-        let Load::Flow(plan) = load else { panic!("not a flow") };
+        let Load::Flow(plan) = *load else { panic!("not a flow") };
         assert_eq!((plan.publishers, plan.subscribers, plan.size), (1, 1, 128));
         assert_eq!(plan.window, WINDOW_BYTES);
         assert_eq!(pids, [3, 4]);

@@ -52,7 +52,7 @@ fn execute(command: Command) -> Result<String> {
             sink::run(port, size, lifetime)?;
             return Ok(String::new());
         }
-        Command::Run { endpoints, pids, load } => (endpoints, pids, load),
+        Command::Run { endpoints, pids, load } => (endpoints, pids, *load),
     };
     let report = match load {
         Load::Flow(plan) => flow::run(&endpoints, &plan, &pids)?,
