@@ -102,7 +102,7 @@ class Node:
         options = Options(jetstream=settings, cluster=ClusterOptions(name="C1", port=1))
         log = Logger(lambda level, text: self._on_log(f"{self.name} [{level}] {text}"), debug=True)
         views = SimpleNamespace(is_subscribed=lambda account, subject: True)
-        engine: Any = SimpleNamespace(publish=self._publish, views=views)
+        engine: Any = SimpleNamespace(publish=self._publish, views=views, hold_commands=lambda hold: None)
         resources = NodeResources(
             log=log,
             engine=engine,

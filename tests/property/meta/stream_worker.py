@@ -242,3 +242,12 @@ class SimulatedWorker:
 
     def unwatch_interest(self, watch: int) -> None:
         """Do nothing: consumers are not simulated."""
+
+    def park_api_requests(self, account: int, stream: str, *, for_ns: int) -> None:
+        """Do nothing: the control plane gets every request."""
+
+    def release_api_requests(self) -> None:
+        """Do nothing: no request is parked."""
+
+    def take_api_counts(self) -> list[tuple[int, int]]:
+        return []
