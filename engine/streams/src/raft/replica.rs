@@ -258,7 +258,7 @@ impl Replica {
             Message::Append(append) if self.conflicts_with(from, &append) => self.diverge(ctx),
             Message::InstallSnapshot(_) if self.missed_recovery(from) => self.diverge(ctx),
             Message::Append(append) => self.handle_append(from, append, ctx),
-            Message::Quiesce { index } => self.handle_quiesce(index),
+            Message::Quiesce { index } => self.handle_quiesce(index, ctx.now_ns),
             Message::InstallSnapshot(chunk) => self.handle_install_snapshot(from, chunk, ctx),
             Message::TimeoutNow if self.started && self.is_promotable() => self.campaign(false, true, ctx),
             Message::AppendAccepted { matched, round } => self.handle_append_response(from, Some(matched), round, ctx),
@@ -428,8 +428,10 @@ impl Replica {
     }
 
     /// Quiesces if this follower has the leader's whole log.
-    fn handle_quiesce(&mut self, index: u64) {
+    fn handle_quiesce(&mut self, index: u64, now_ns: u64) {
         if self.log.last_index() == index && self.log.last_term() <= self.term {
+            // No `Append` follows, and this may be the first message from the leader.
+            self.set_catch_up_target(index, now_ns);
             self.commit = index;
             self.quiesced = true;
         }

@@ -181,6 +181,22 @@ fn new_group_elects_its_leader_once_all_replicas_exist() {
 }
 
 #[test]
+fn candidate_that_is_told_to_quiesce_is_healthy() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(5000);
+    let (leader, now_ns) = (cluster.leader(7), cluster.now_ns);
+    let from = cluster.nodes[leader].peer_id();
+    let follower = &mut cluster.nodes[(leader + 1) % 3];
+    follower.with_replica(7, now_ns, |replica, ctx| {
+        replica.campaign(true, false, ctx);
+        let message = message::Message::Quiesce { index: replica.log.last_index() };
+        replica.step(message::Envelope { group: 7, from, to: replica.me, term: replica.term, message }, ctx);
+    });
+    assert_eq!(follower.unhealthy(now_ns).count(), 0);
+}
+
+#[test]
 fn idle_groups_quiesce() {
     let mut cluster = Cluster::new(3);
     (0..1000).for_each(|group| cluster.create(group));
