@@ -41,6 +41,12 @@ async def test_clients_use_the_streams_of_nats_server(originals, fleet, kind):
         await ours.api("INFO")
         for js in (theirs, ours):
             await js.api("CONSUMER.CREATE.S1", stream_name="S1", config={"inactive_threshold": 60 * 10**9})
+
+        async def has_both():
+            # nats-server's meta leader may apply a consumer after the consumer's leader has responded.
+            return (await theirs.api("CONSUMER.NAMES.S1"))["total"] >= 2
+
+        await eventually(has_both)
         assert (await theirs.api("CONSUMER.NAMES.S1"))["total"] == 2
 
 
