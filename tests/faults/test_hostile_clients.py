@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import pytest
 import trio
@@ -23,6 +23,8 @@ IDLE_CONNECTIONS = 3000
 """Number of connections that never send anything."""
 DESCRIPTORS = 2 * IDLE_CONNECTIONS + 500
 CLOSE_TIMEOUT_S = 20.0
+CONNECT_ALL_TIMEOUT_S = 60.0
+"""Thousands of simultaneous connects take this process several seconds of CPU time."""
 AUTH_CONFIG = "authorization { user: u, password: p, timeout: 1 }"
 
 
@@ -37,7 +39,8 @@ async def run_concurrently(count: int, server: Server, attack: Callable[[RawClie
     """Run `attack` on `count` concurrent connections, each of which has read its INFO."""
 
     async def run_one(number: int) -> None:
-        async with raw_client(server) as client:
+        async with aclosing(RawClient(await open_connection(server, within_s=CONNECT_ALL_TIMEOUT_S))) as client:
+            await client.read_initial_info()
             await attack(client, number)  # type: ignore[misc]
 
     async with trio.open_nursery() as nursery:

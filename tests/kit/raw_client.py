@@ -244,9 +244,11 @@ async def open_tls(stream: Any, context: ssl.SSLContext, *, hostname: str = "loc
     return tls_stream
 
 
-async def open_connection(server: Server, *, port: int | None = None) -> trio.SocketStream:
+async def open_connection(
+    server: Server, *, port: int | None = None, within_s: float = EXPECT_TIMEOUT_S
+) -> trio.SocketStream:
     """Open a plain TCP connection to `port`, by default the server's client port."""
-    with trio.fail_after(EXPECT_TIMEOUT_S):
+    with trio.fail_after(within_s):
         return await trio.open_tcp_stream(server.host, port or server.client_port)
 
 
