@@ -36,6 +36,7 @@ links = pytest.mark.parametrize("link", ["route", "gateway"])
 APP, SYS = {"user": "a", "pass": "a"}, {"user": "sys", "pass": "sys"}
 LEAFNODES = 'leafnodes { listen: "127.0.0.1:-1" }\n'
 WAIT_S = 20.0
+CONNS_INTERVAL_S = 30.0
 """Less than the 30 s after which a server repeats its counts."""
 
 
@@ -75,12 +76,12 @@ async def linked_pair(kinds: Kinds, link: str, config: str) -> AsyncIterator[tup
             yield first, second
 
 
-async def wait_for_refusal(server: Server) -> None:
+async def wait_for_refusal(server: Server, *, within_s: float = WAIT_S) -> None:
     async def is_refused() -> bool:
         async with raw_client(server) as client:
             return not await is_admitted(client, **APP)
 
-    await eventually(is_refused, within_s=WAIT_S)
+    await eventually(is_refused, within_s=within_s)
 
 
 async def wait_for_admission(server: Server, dial: Dial) -> RawClient:
@@ -135,7 +136,9 @@ async def test_new_server_learns_the_counts(kinds: Kinds, link: str, login: Dial
         async with running_server(kinds[1], config=joined) as second:
             if link == "route" and kinds[1] is ServerKind.NATSFLEET:
                 assert not await is_admitted(await dial(second), **APP)
-            await wait_for_refusal(second)
+            # If nats-server misses the counts when it connects, it learns them from the next periodic event.
+            grace_s = CONNS_INTERVAL_S if kinds[1] is ServerKind.NATS_SERVER else 0
+            await wait_for_refusal(second, within_s=WAIT_S + grace_s)
 
 
 @pytest.mark.parametrize(
