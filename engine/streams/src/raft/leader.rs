@@ -312,7 +312,8 @@ impl Replica {
                 progress.matched > 0 && progress.matched + MAX_LEARNER_LAG > self.commit
             })
         };
-        if let Some(next) = self.members().next_step(caught_up) {
+        let is_stale = |learner| self.is_stale_learner(learner, ctx);
+        if let Some(next) = self.members().next_step(caught_up).or_else(|| self.members().without_learners(is_stale)) {
             return self.append_conf_change(&next, ctx);
         }
         let members = self.members();
@@ -327,6 +328,15 @@ impl Replica {
             }
             self.become_follower(self.term, None, ctx);
         }
+    }
+
+    /// Returns whether a learner is silent while the voter on its node responds. A node has one replica of a group, so
+    /// the learner came from a delayed `Join` under an earlier peer ID. If it does exist, it repeats its `Join`.
+    fn is_stale_learner(&self, learner: PeerId, ctx: &Context<'_>) -> bool {
+        let Some(leader_state) = self.leader_state() else { return false };
+        let last_contact_ns = |peer| leader_state.map_progress_or(peer, ctx.now_ns, |each| each.last_contact_ns);
+        let mut voters = self.members().voters.iter().filter(|voter| voter.node == learner.node);
+        voters.any(|voter| last_contact_ns(*voter) > last_contact_ns(learner) + ctx.settings.election_timeout_ns)
     }
 
     /// Takes the reads that a quorum has confirmed, as read ID and index.

@@ -126,6 +126,12 @@ impl ConfState {
         Some(next)
     }
 
+    /// Removes the learners that are stale, if there are any.
+    pub fn without_learners(&self, is_stale: impl Fn(PeerId) -> bool) -> Option<Self> {
+        let learners: Vec<PeerId> = self.learners.iter().copied().filter(|learner| !is_stale(*learner)).collect();
+        (learners.len() < self.learners.len()).then(|| Self { learners, ..self.clone() })
+    }
+
     /// Encodes the configuration for the wire and the WAL.
     pub fn encode(&self, writer: &mut Writer<'_>) {
         for peers in [&self.voters, &self.voters_outgoing, &self.learners] {

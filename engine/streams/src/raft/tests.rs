@@ -401,3 +401,18 @@ fn single_replica_loses_at_most_the_corrupt_entry() {
         assert!(kept == 6 || kept == 5 && is_reported, "byte {at}: {kept} kept, {:?}", ready.notices);
     }
 }
+
+#[test]
+fn delayed_join_from_an_earlier_storage_epoch_leaves_no_learner() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let leader = cluster.leader(7);
+    for node in 1..=3 {
+        let stale = PeerId { node, storage_epoch: 2 };
+        cluster.nodes[leader].with_replica(7, cluster.now_ns, |replica, ctx| replica.handle_join(stale, ctx));
+        assert_eq!(cluster.nodes[leader].replicas[&7].members().learners, [stale]);
+        cluster.run(3000);
+        assert!(cluster.nodes.iter().all(|node| node.replicas[&7].members().is_final()), "node {node}");
+    }
+}
