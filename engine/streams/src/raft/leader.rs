@@ -16,8 +16,8 @@ const MAX_UNCOMMITTED_BYTES: usize = 64 << 20;
 const MAX_LEARNER_LAG: u64 = 64;
 /// Delay before followers are sent a new commit index if no entries carry it.
 const COMMIT_NOTIFY_NS: u64 = 10_000_000;
-/// Idle heartbeat intervals before a group quiesces.
-const QUIESCE_HEARTBEATS: u64 = 8;
+/// Idle heartbeat intervals before a group quiesces. A rarely used group pays for these heartbeats with every entry.
+const QUIESCE_HEARTBEATS: u64 = 1;
 
 impl Replica {
     fn require_leader(&mut self) -> Result<&mut LeaderState, RaftError> {

@@ -45,6 +45,7 @@ mod replication;
 mod snapshot_transfer;
 #[cfg(test)]
 mod tests;
+mod timers;
 mod transport;
 mod types;
 

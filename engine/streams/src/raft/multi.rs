@@ -14,6 +14,7 @@ use super::membership::ConfState;
 use super::message::{Envelope, Message};
 use super::persistence::{RecoveredReplica, WalReplay};
 use super::replica::{Context, Replica};
+use super::timers::Timers;
 use super::transport::{LivenessChange, Nodes};
 use super::types::{
     FollowerStatus, GroupId, Membership, Notice, PeerId, RaftConfig, RaftError, RaftStatus, RecoveredGroup, Role,
@@ -36,8 +37,7 @@ pub struct MultiRaft<F> {
     pub(super) replicas: BTreeMap<GroupId, Box<Replica>>,
     /// Groups to process in the next `ready` call.
     pub(super) dirty: Vec<GroupId>,
-    /// Groups with a running timer.
-    pub(super) with_timers: BTreeSet<GroupId>,
+    pub(super) timers: Timers,
     pub(super) due_ns: u64,
     /// A group was added, removed or reconfigured, so the set of peer nodes may have changed.
     pub(super) membership_changed: bool,
@@ -80,7 +80,7 @@ impl<F: WalFiles> MultiRaft<F> {
             storage_epoch,
             replicas: BTreeMap::new(),
             dirty: Vec::new(),
-            with_timers: BTreeSet::new(),
+            timers: Timers::default(),
             due_ns: now_ns,
             membership_changed: false,
             ticked_ns: now_ns,
@@ -228,7 +228,7 @@ impl<F: WalFiles> MultiRaft<F> {
             replica.log.reset(0, 0);
             replica.log.drain_released().for_each(|segment| self.wal.release(segment));
             self.removed.push((group, replica.serial.wrapping_add(1)));
-            self.with_timers.remove(&group);
+            self.timers.cancel(group);
             self.catch_up.set_lagging(group, 0);
             self.membership_changed |= !replica.is_singleton();
         }
@@ -424,16 +424,15 @@ impl<F: WalFiles> MultiRaft<F> {
         if self.membership_changed {
             self.refresh_peers();
         }
-        let mut next_ns = self.nodes.send_heartbeats(now_ns, self.settings.heartbeat_ns).unwrap_or(u64::MAX);
-        let groups: Vec<GroupId> = self.with_timers.iter().copied().collect();
-        for group in groups {
-            let due_ns = self.replicas.get(&group).map_or(u64::MAX, |replica| replica.due_ns);
-            if now_ns >= due_ns {
-                self.with_replica(group, now_ns, |replica, ctx| replica.tick(ctx));
-            } else {
-                next_ns = next_ns.min(due_ns);
+        let heartbeat_ns = self.nodes.send_heartbeats(now_ns, self.settings.heartbeat_ns);
+        while let Some(group) = self.timers.pop_due(now_ns) {
+            match self.replicas.get(&group).map_or(u64::MAX, |replica| replica.due_ns) {
+                // The next `ready` schedules the group again.
+                due_ns if now_ns >= due_ns => _ = self.with_replica(group, now_ns, |replica, ctx| replica.tick(ctx)),
+                due_ns => self.timers.schedule(group, due_ns),
             }
         }
+        let next_ns = heartbeat_ns.into_iter().chain(self.timers.next_due_ns()).min().unwrap_or(u64::MAX);
         // Coalesce timers that are close together.
         self.due_ns = next_ns.max(now_ns + self.settings.heartbeat_ns / 16);
     }

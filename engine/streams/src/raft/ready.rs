@@ -238,10 +238,10 @@ impl<F: WalFiles> MultiRaft<F> {
         let config_changed = std::mem::replace(&mut replica.tracked_config_index, config_index) != config_index;
         let has_timer = !replica.quiesced && replica.due_ns < u64::MAX;
         if has_timer {
-            self.with_timers.insert(group);
+            self.timers.schedule(group, replica.due_ns);
             self.due_ns = self.due_ns.min(replica.due_ns);
         } else {
-            self.with_timers.remove(&group);
+            self.timers.cancel(group);
         }
         // `with_replica` marked the group dirty again. Keep it so only if work remains.
         let unsaved = replica.hard_state_dirty || replica.logged < replica.log.last_index();
