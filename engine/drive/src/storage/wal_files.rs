@@ -6,6 +6,7 @@
 //! With `write_through`, writes and syncs of the active segment become `Operation`s. They are performed at the sync,
 //! on this thread or on the WAL thread.
 
+mod offload;
 mod output;
 mod thread;
 
@@ -21,6 +22,7 @@ use std::time::{Duration, Instant};
 
 use natsfleet_streams::wal::{FileError, WalFiles};
 
+use self::offload::OffloadPolicy;
 use self::output::{perform, Operation, Performed, SegmentOutput, BLOCK_BYTES};
 use self::thread::WalThread;
 use super::encryption::{EncryptedFile, FileId, Keys};
@@ -72,6 +74,7 @@ pub struct WalDir {
     /// Syncs are queued too.
     is_deferring: bool,
     thread: Option<WalThread>,
+    offload: OffloadPolicy,
     average_write_bytes: usize,
     /// Space for when the disk is full.
     pub(crate) reserve: Option<Reserve>,
@@ -120,6 +123,7 @@ impl WalDir {
             queued: Vec::new(),
             is_deferring: false,
             thread: None,
+            offload: OffloadPolicy::default(),
             average_write_bytes: 0,
             reserve: None,
             fsync_latency: Histogram::default(),
@@ -312,7 +316,7 @@ impl WalDir {
     fn observe(&mut self, performed: Performed) -> io::Result<()> {
         for latency in performed.sync_latencies {
             self.fsync_latency.observe(latency);
-            self.thread.iter_mut().for_each(|thread| thread.observe_sync(latency));
+            self.offload.observe_sync(latency, Instant::now());
         }
         performed.result
     }
@@ -372,7 +376,7 @@ impl WalFiles for WalDir {
     }
 
     fn defer(&mut self, bytes: usize) -> bool {
-        self.is_deferring = self.thread.as_mut().is_some_and(|thread| thread.accepts(bytes));
+        self.is_deferring = self.thread.is_some() && self.offload.offloads(bytes, Instant::now());
         self.is_deferring
     }
 

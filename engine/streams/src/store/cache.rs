@@ -6,7 +6,7 @@ use super::compression;
 use super::files::{BlockStorage, StorageError};
 
 /// Maximum read size.
-const PAGE_MAX: usize = 256 << 10;
+pub(super) const PAGE_MAX: usize = 256 << 10;
 /// Number of cached pages, and so of readers that do not evict each other.
 const PAGES_MAX: usize = 8;
 

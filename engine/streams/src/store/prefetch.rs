@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::cache::PAGE_MAX;
 use super::files::{BlockStorage, FileName};
 use super::segment::Segment;
 use super::Store;
@@ -85,6 +86,9 @@ fn window_of(segment: &Segment, slot: usize, bytes: u32) -> (usize, Range<u64>) 
     let later = segment.offsets.get(slot + 1..).unwrap_or(&[]);
     let last = slot + later.partition_point(|&offset| offset < start.saturating_add(bytes));
     let (offset, length) = segment.extent(last);
+    // The read cache reads past the last message of a sequential reader.
+    let beyond = if bytes >= READ_AHEAD_FROM_BYTES { PAGE_MAX as u32 } else { 0 };
+    let end = (offset + length).saturating_add(beyond).min(segment.end);
     // Verifying a record takes the chain value before it.
-    (last, u64::from(start.saturating_sub(4))..u64::from(offset + length))
+    (last, u64::from(start.saturating_sub(4))..u64::from(end))
 }

@@ -7,13 +7,6 @@ use std::time::{Duration, Instant};
 
 use super::output::{perform, Operation, Performed};
 
-/// A smaller write is cheaper on the stream worker than the two wake-ups that the thread costs.
-const BACKGROUND_BYTES_MIN: usize = 64 << 10;
-/// An fsync that takes this long shows that the disk is busy.
-const SLOW_SYNC: Duration = Duration::from_millis(20);
-/// After a large write or a slow fsync, small writes use the thread for this long too, because they may stall.
-const BUSY_FOR: Duration = Duration::from_millis(250);
-
 /// Runs one sequence of operations at a time.
 #[derive(Debug)]
 pub(super) struct WalThread {
@@ -24,7 +17,6 @@ pub(super) struct WalThread {
     submitted: Option<Instant>,
     /// A result that `take_result` has not returned yet.
     done: Option<Performed>,
-    busy_until: Instant,
 }
 
 impl WalThread {
@@ -36,23 +28,7 @@ impl WalThread {
                 on_done();
             }
         })?;
-        let busy_until = Instant::now();
-        Ok(Self { jobs: Some(jobs), results, thread: Some(thread), submitted: None, done: None, busy_until })
-    }
-
-    /// Decides whether a write of `bytes` runs on the thread. Nobody waits for a write without records.
-    pub(super) fn accepts(&mut self, bytes: usize) -> bool {
-        let now = Instant::now();
-        if bytes >= BACKGROUND_BYTES_MIN {
-            self.busy_until = now + BUSY_FOR;
-        }
-        bytes == 0 || now < self.busy_until
-    }
-
-    pub(super) fn observe_sync(&mut self, latency: Duration) {
-        if latency >= SLOW_SYNC {
-            self.busy_until = Instant::now() + BUSY_FOR;
-        }
+        Ok(Self { jobs: Some(jobs), results, thread: Some(thread), submitted: None, done: None })
     }
 
     pub(super) fn submit(&mut self, operations: Vec<Operation>) {
