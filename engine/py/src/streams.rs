@@ -132,6 +132,11 @@ impl Streams {
         self.inner.take_api_counts()
     }
 
+    /// Returns the totals of an account's streams that this node leads, as JSON.
+    fn led_totals(&self, account: u32) -> String {
+        self.inner.led_totals(account)
+    }
+
     /// Returns a descriptor that is readable while events are pending.
     fn events_fd(&self) -> RawFd {
         self.inner.events_fd()

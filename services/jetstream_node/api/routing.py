@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from enum import Enum, auto
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -26,6 +26,11 @@ REJOIN_DELAY_S: Final = 2.0
 """Longer delay used when a host has just rejoined and may still respond."""
 RECEIPT_DELAY_S: Final = 0.25
 """A new leader steps down no sooner than this."""
+LEASE_NS: Final = 50_000_000
+"""How long a confirmation of meta leadership covers further reads, counted from its start.
+
+Voters that have heard from the leader elect no other for much longer, unless the leader transfers its leadership.
+"""
 _NOT_REPEATABLE: Final = ("STREAM.PURGE.*",)
 """Requests that must not be repeated later, because they would affect messages stored in between."""
 _OFFLINE_ERRORS: Final = {
@@ -47,6 +52,11 @@ class Route(Enum):
     """Ask `should_handle`."""
 
 
+class _Lease(NamedTuple):
+    term: int
+    until_ns: int
+
+
 class RequestRouter:
     """Assigns stream requests to the stream's leader, and all others to the meta leader.
 
@@ -54,7 +64,7 @@ class RequestRouter:
     timeout every member returns an error, and the client uses the first.
     """
 
-    __slots__ = ("_caught_up", "_leaders", "_nodes", "_reconciler", "_standalone", "_store")
+    __slots__ = ("_caught_up", "_leaders", "_lease", "_nodes", "_reconciler", "_standalone", "_store")
 
     def __init__(
         self,
@@ -71,6 +81,7 @@ class RequestRouter:
         self._reconciler = reconciler
         self._nodes = nodes
         self._caught_up = trio.Event()
+        self._lease = _Lease(term=0, until_ns=0)
 
     def on_caught_up(self) -> None:
         """Release the requests that wait for this node to catch up with the meta log after startup."""
@@ -133,6 +144,7 @@ class RequestRouter:
         """Confirm leadership with a quorum. A partitioned leader could report an existing stream as missing."""
         if self._standalone:
             return True
+        lease = _Lease(self._leaders.term(META), time.monotonic_ns() + LEASE_NS)
         try:
             await self._store.confirm_leadership(META)
         except ApiError:
@@ -140,7 +152,15 @@ class RequestRouter:
             if self._leaders.is_leader(META):
                 raise
             return False
+        self._lease = lease
         return True
+
+    def holds_meta_lease(self) -> bool:
+        """Return whether this node may answer a read as the meta leader without confirming its leadership again."""
+        if self._standalone:
+            return True
+        is_current = self._lease.term == self._leaders.term(META) and time.monotonic_ns() < self._lease.until_ns
+        return is_current and self._leaders.is_leader(META) and not self._leaders.is_transferring(META)
 
     def may_respond(self, account: Account, endpoint: ApiEndpoint, args: tuple[str, ...]) -> bool:
         """Return whether no other node is known to be responsible for the request. Does not wait."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final, cast
 
 import trio
@@ -199,12 +199,12 @@ class ApiServer:
         if call.attempts or not self._needs_no_task(call):
             self._nursery.start_soon(self._handle, call, name="api")
             return True
-        if self._settings.standalone and not isinstance(endpoint.handler, BatchHandler):
+        if not isinstance(endpoint.handler, BatchHandler) and self._router.holds_meta_lease():
             self._answer(call, cast("SyncHandler", endpoint.handler))
             return False
         key = _BatchKey(account.number, endpoint.pattern)
         if key not in self._batches:
-            self._nursery.start_soon(self._prepare, key, name="api batch")
+            self._nursery.start_soon(self._run_batches, key, name="api batch")
         self._batches.setdefault(key, []).append(call)
         return False
 
@@ -215,12 +215,18 @@ class ApiServer:
         is_enabled = account.limits is not None and not account.is_system and endpoint.handler is not None
         return is_enabled and self._router.route(account, endpoint, call.args) is Route.META_LEADER
 
-    async def _prepare(self, key: _BatchKey) -> None:
+    async def _run_batches(self, key: _BatchKey) -> None:
+        """Prepare one batch at a time, so that the requests that arrive meanwhile share the next round trip."""
+        while calls := self._batches[key]:
+            self._batches[key] = []
+            await self._prepare(calls)
+        del self._batches[key]
+
+    async def _prepare(self, calls: Sequence[ApiCall]) -> None:
         """Confirm leadership and prepare the handler once for a batch, then return its requests to their queue."""
-        calls = self._batches.pop(key)
         handler: SyncHandler | None = None
         try:
-            if await self._router.confirm_meta_leadership():
+            if self._router.holds_meta_lease() or await self._router.confirm_meta_leadership():
                 handler = await prepare_batch(calls[0].endpoint, [call.to_request(time.time_ns()) for call in calls])
         except Exception as error:
             for call in calls:

@@ -30,6 +30,7 @@ from services.jetstream_node.streams.registry import Account, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.jetstream_node.streams.sources import list_sources
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.json_text import encode_large_json
 
 _MUTUALLY_EXCLUSIVE: Final = (
     {"seq", "last_by_subj"},
@@ -78,11 +79,10 @@ class StreamHandlers:
         usage = await self._usage.collect(account)
         totals = build_totals(account, usage) | ({"domain": self._settings.domain} if self._settings.domain else {})
         tiers = build_tiers(account, usage)
-        return lambda request: {
-            **totals,
-            "api": {"level": API_LEVEL, "total": account.requests, "errors": account.errors},
-            **tiers,
-        }
+        # Only the API counters differ between the responses.
+        head = b'%b,"api":{"level":%d' % (encode_large_json(totals)[:-1], API_LEVEL)
+        tail = b"," + encode_large_json(tiers)[1:] if tiers else b"}"
+        return lambda request: b'%b,"total":%d,"errors":%d}%b' % (head, account.requests, account.errors, tail)
 
     # Streams.
 
@@ -201,8 +201,7 @@ class StreamHandlers:
         params = decode_optional(request.body, bodies.StreamList, strict=self._settings.options.strict)
         paging, names = paginate(request.account.stream_names(params.subject), params.offset, limit=LIST_PAGE)
         streams = [request.account.streams[name] for name in names]
-        call = messages.GetInfo(request.now, versions=False)
-        results = await self._rpc.call_leaders([stream.group for stream in streams], call)
+        results = await self._rpc.fetch_list_entries([stream.group for stream in streams], now=request.now)
         missing = [stream.name for stream in streams if stream.group not in results]
         infos = [
             results.get(stream.group) or self._info_builder.offline_info(stream, now=request.now) for stream in streams

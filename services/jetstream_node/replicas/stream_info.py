@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from msgspec import Raw
+
 from services.jetstream_node.cluster.info import (
     ClusterContext,
     build_cluster_info,
@@ -57,25 +59,28 @@ class InfoBuilder:
         self.context = context
 
     async def stream_info(
-        self,
-        stream: Stream,
-        *,
-        now: str,
-        versions: bool,
-        view: StreamView | None = None,
-        status: RaftStatus | None = None,
+        self, stream: Stream, *, now: str, versions: bool, view: StreamView | None = None
     ) -> JsonObject:
-        """Return stream info. Pass `view` and `status` to reuse the results of earlier queries."""
+        """Return stream info. Pass `view` to reuse the result of an earlier query."""
         state = view.state if view else (await self._store.query(stream.group, queries.Info())).state
-        return {
-            "config": render_config(stream.config, versions=True) if versions else stream.rendered_config,
-            "created": stream.created,
-            "state": state,
-            **({"domain": self._domain} if self._domain else {}),
-            **await self.cluster_info(stream, status=status),
-            **await self.source_info(stream),
-            "ts": now,
-        }
+        return await self._assemble(stream, render_config(stream.config, versions=versions), state, None, now=now)
+
+    async def list_entry(self, stream: Stream, state: Raw, status: RaftStatus | None, *, now: str) -> JsonObject:
+        """Return the `STREAM.LIST` entry of a stream that this node leads. Its large fields are already encoded."""
+        return await self._assemble(stream, stream.encoded_config, state, status, now=now)
+
+    async def _assemble(
+        self, stream: Stream, config: JsonObject | Raw, state: JsonObject | Raw, status: RaftStatus | None, *, now: str
+    ) -> JsonObject:
+        info: JsonObject = {"config": config, "created": stream.created, "state": state}
+        if self._domain:
+            info["domain"] = self._domain
+        if self.context is not None:
+            info |= await self.cluster_info(stream, status=status)
+        if stream.config.mirror is not None or stream.config.sources:
+            info |= await self.source_info(stream)
+        info["ts"] = now
+        return info
 
     async def source_info(self, stream: Stream) -> JsonObject:
         """Return the `mirror` or `sources` field. Empty unless this node leads the stream."""

@@ -30,10 +30,10 @@ class RpcHandlers:
         self._meta = meta
         self._info_builder = info_builder
 
-    async def led_totals(self, account_name: str) -> summaries.LedTotals:
+    def led_totals(self, account_name: str) -> summaries.LedTotals:
         """Return the totals of an account's streams that this node leads."""
         account = self._registry.find_account(account_name)
-        return await summaries.fetch_led_totals(self._store, account.number) if account else summaries.LedTotals()
+        return summaries.read_led_totals(self._store, account.number) if account else summaries.LedTotals()
 
     async def execute_each(self, groups: Sequence[int], call: messages.Rpc[Any]) -> dict[int, Any]:
         """Execute a call for several streams that this node leads. The result omits those that were deleted."""
@@ -44,23 +44,17 @@ class RpcHandlers:
             case messages.GetUsage():
                 sizes = await summaries.fetch_sizes(self._store, list(streams))
                 return {group: messages.Usage(size, len(streams[group].consumers)) for group, size in sizes.items()}
-            case messages.GetInfo():
-                return await self._describe_each(streams, call)
+            case messages.GetInfo(now, versions=False):
+                return await self._describe_each(streams, now)
         raise ApiError(ErrorCode.BAD_REQUEST, f"unknown RPC for several groups: {call!r}")
 
-    async def _describe_each(self, streams: dict[int, Stream], call: messages.GetInfo) -> dict[int, Any]:
+    async def _describe_each(self, streams: dict[int, Stream], now: str) -> dict[int, Any]:
         replicated = [group for group, stream in streams.items() if stream.config.num_replicas > 1]
         statuses = await summaries.fetch_raft_statuses(self._store, replicated)
         infos = {}
         for group, state in (await summaries.fetch_states(self._store, list(streams))).items():
             with suppress(ApiError):  # deleted concurrently
-                infos[group] = await self._info_builder.stream_info(
-                    streams[group],
-                    now=call.now,
-                    versions=call.versions,
-                    view=queries.StreamView(state),
-                    status=statuses.get(group),
-                )
+                infos[group] = await self._info_builder.list_entry(streams[group], state, statuses.get(group), now=now)
         return infos
 
     async def execute(self, group: int, call: messages.Rpc[Any], data: bytes = b"") -> Any:

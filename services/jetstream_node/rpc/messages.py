@@ -124,6 +124,12 @@ class RpcResponse(Struct, frozen=True, omit_defaults=True):
     error: RequestFailure | None = field(default=None, name="refused")
 
 
+class ListResponse(Struct, frozen=True):
+    """An `RpcResponse` with the info of several streams, which stays encoded."""
+
+    entries: dict[int, msgspec.Raw] | None = field(default=None, name="done")
+
+
 def decode_call(call: object) -> Rpc[Any]:
     """Decode the call in a request. Raise ApiError if this build does not know it."""
     try:

@@ -14,11 +14,20 @@ from msgspec.structs import replace
 
 from services.jetstream_node.cluster.membership import Membership
 from services.jetstream_node.meta.entries import MetaEntry
-from services.jetstream_node.rpc.messages import Commit, GetUsage, Rpc, RpcRequest, RpcResponse, decode_response
+from services.jetstream_node.rpc.messages import (
+    Commit,
+    GetInfo,
+    GetUsage,
+    ListResponse,
+    Rpc,
+    RpcRequest,
+    decode_response,
+)
 from services.jetstream_node.rpc.server import TIMEOUT_S, RpcServer
 from services.jetstream_node.schema.decoding import from_json
 from services.jetstream_node.schema.encoding import to_json
 from services.jetstream_node.schema.errors import ApiError
+from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.meta_store import MetaStore
 from services.jetstream_node.storage.node_file import NodeFile
 from services.jetstream_node.storage.summaries import LedTotals
@@ -26,7 +35,7 @@ from services.jetstream_node.transport.publisher import Publisher
 from services.jetstream_node.transport.requester import Requester
 from services.shared.engine.streams import META
 from services.shared.wire.jetstream_errors import ErrorCode
-from services.shared.wire.json_text import encode_json
+from services.shared.wire.json_text import encode_large_json
 
 RETRY_S: Final = 1.0
 """Retry interval for a read-only call, which may have been lost in a leader change."""
@@ -62,7 +71,7 @@ class PeerRpc:
         timeout_s = RETRY_S if call.is_retryable else TIMEOUT_S
         request = replace(self._envelope(), group=group, call=call)
         for _ in range(int(TIMEOUT_S / timeout_s)):
-            for response in await self._request(request, data, count=1, timeout_s=timeout_s):
+            for response in map(decode_response, await self._request(request, data, count=1, timeout_s=timeout_s)):
                 if (error := response.error) is not None:
                     raise ApiError(error.err_code, error.description, code=error.code)
                 return from_json(response.result, call.result_type())
@@ -71,20 +80,29 @@ class PeerRpc:
     async def call_leaders(self, groups: Collection[int], call: Rpc[T]) -> dict[int, T]:
         """Execute a call on the leader of each group. The result omits the groups without a response."""
         results = await self._server.execute_on_led_groups(groups, call)
-        if len(results) == len(groups):
-            return results
-        request = replace(self._envelope(), groups=[group for group in groups if group not in results], call=call)
-        for response in await self._gather(request):
+        for response in map(decode_response, await self._call_remaining(groups, results, call)):
             for group, result in (response.result or {}).items():
                 results[int(group)] = from_json(result, call.result_type())
         return results
 
+    async def fetch_list_entries(self, groups: Collection[int], *, now: str) -> dict[int, JsonObject | msgspec.Raw]:
+        """Like `call_leaders`, for the entries of `STREAM.LIST`. Those of other nodes are not decoded."""
+        call = GetInfo(now, versions=False)
+        entries: dict[int, JsonObject | msgspec.Raw] = {**await self._server.execute_on_led_groups(groups, call)}
+        for response in await self._call_remaining(groups, entries, call):
+            entries |= msgspec.json.decode(response, type=ListResponse).entries or {}
+        return entries
+
+    async def _call_remaining(self, groups: Collection[int], done: Collection[int], call: Rpc[T]) -> list[bytes]:
+        remaining = [group for group in groups if group not in done]
+        return await self._gather(replace(self._envelope(), groups=remaining, call=call)) if remaining else []
+
     async def fetch_led_totals(self, account: str) -> list[LedTotals]:
         """Fetch from each reachable peer the totals of the account's streams that it leads."""
         responses = await self._gather(replace(self._envelope(), groups=[], call=GetUsage(), totals_of=account))
-        return [msgspec.convert(response.result or {}, LedTotals) for response in responses]
+        return [msgspec.convert(decode_response(response).result or {}, LedTotals) for response in responses]
 
-    async def _gather(self, request: RpcRequest) -> list[RpcResponse]:
+    async def _gather(self, request: RpcRequest) -> list[bytes]:
         return await self._request(
             request, count=len(self._online_peers()), timeout_s=GATHER_TIMEOUT_S, expect_more=self._has_pending_peers
         )
@@ -120,13 +138,13 @@ class PeerRpc:
         count: int,
         timeout_s: float,
         expect_more: Callable[[Sequence[bytes]], bool] = lambda responses: True,
-    ) -> list[RpcResponse]:
+    ) -> list[bytes]:
         system, subjects = self._publisher.system, self._publisher.subjects
         if system is None or count <= 0:
             return []
         # A joining node may learn its meta group ID between retries.
-        body = encode_json(to_json(replace(request, meta_id=self._file.meta_id))) + b"\n" + data
-        responses = await self._requester.request(
+        body = encode_large_json(to_json(replace(request, meta_id=self._file.meta_id))) + b"\n" + data
+        return await self._requester.request(
             system,
             subjects.rpc,
             body,
@@ -135,4 +153,3 @@ class PeerRpc:
             expect_more=expect_more,
             inbox_prefix=subjects.inbox_prefix(self._file.node_id),
         )
-        return [decode_response(response) for response in responses]

@@ -58,16 +58,21 @@ class RpcServer:
 
     def on_message(self, event: Delivery) -> None:
         """Handle the RPC request in a delivery."""
-        if event.reply and self._in_flight < IN_FLIGHT_MAX:
-            self._in_flight += 1
-            self._nursery.start_soon(self._handle, event.account, event.reply, event.payload)
-
-    async def _handle(self, account: int, reply: bytes, body: bytes) -> None:
+        text, _, data = event.payload.partition(b"\n")
         try:
-            text, _, data = body.partition(b"\n")
             request = msgspec.json.decode(text, type=RpcRequest)
-            if request.sender == self._leaders.local_id or request.meta_id != self._file.meta_id:
-                return
+        except ValueError:
+            return  # malformed request
+        if not event.reply or request.sender == self._leaders.local_id or request.meta_id != self._file.meta_id:
+            return
+        if request.totals_of is not None and self._meta.machine.applied >= request.meta_index:
+            self._respond(event, self._report_totals(request.totals_of))
+        elif self._in_flight < IN_FLIGHT_MAX:
+            self._in_flight += 1
+            self._nursery.start_soon(self._handle, event, request, data)
+
+    async def _handle(self, event: Delivery, request: RpcRequest, data: bytes) -> None:
+        try:
             await self._meta.wait_applied(request.meta_index, timeout_s=TIMEOUT_S)
             response = await self._dispatch(request, data)
         except (ValueError, KeyError, TypeError):
@@ -79,7 +84,13 @@ class RpcServer:
         finally:
             self._in_flight -= 1
         if response is not None:
-            self._publisher.publish(account, reply, encode_large_json(to_json(response)))
+            self._respond(event, response)
+
+    def _respond(self, event: Delivery, response: RpcResponse) -> None:
+        self._publisher.publish(event.account, event.reply, encode_large_json(to_json(response)))
+
+    def _report_totals(self, account: str) -> RpcResponse:
+        return RpcResponse(self._leaders.local_id, msgspec.to_builtins(self._handlers.led_totals(account)))
 
     async def _dispatch(self, request: RpcRequest, data: bytes) -> RpcResponse | None:
         local_id = self._leaders.local_id
@@ -87,7 +98,7 @@ class RpcServer:
             await self.wait_removed(request.removed_group)
             return RpcResponse(local_id)
         if request.totals_of is not None:
-            return RpcResponse(local_id, msgspec.to_builtins(await self._handlers.led_totals(request.totals_of)))
+            return self._report_totals(request.totals_of)
         if request.groups is not None:
             results = await self.execute_on_led_groups(request.groups, decode_call(request.call))
             return RpcResponse(local_id, {str(group): to_json(result) for group, result in results.items()})

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
+import msgspec
+
 from services.jetstream_node.meta.state_machine import StreamAssignment
 from services.jetstream_node.storage.commands import Command
 from services.jetstream_node.storage.queries import Query, RaftStatus
@@ -34,6 +36,12 @@ class StreamStore(Protocol):
 
     async def operate(self, operation: Operation) -> Mapping[str, Any]:
         """Run a health or recovery operation."""
+
+    async def summarize(self, operation: Operation, decoder: msgspec.json.Decoder[T]) -> T:
+        """Run an operation that reports on many streams."""
+
+    def led_totals(self, account: int) -> str:
+        """Return the totals of an account's streams that this node leads, as JSON."""
 
     def operate_nowait(self, operation: Operation) -> None:
         """Submit an operation that cannot fail, without waiting for it."""

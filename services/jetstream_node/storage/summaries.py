@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 import msgspec
 from msgspec import Struct
 
-from services.jetstream_node.schema.fields import JsonObject
 from services.jetstream_node.storage.queries import RaftStatus
 from services.jetstream_node.storage.stream_store import StreamStore
 from services.shared.engine import summaries
@@ -36,27 +36,33 @@ class StoredBytes(Struct, frozen=True):
     file: int = 0
 
 
-async def fetch_led_totals(store: StreamStore, account: int) -> LedTotals:
+_LED_TOTALS: Final = msgspec.json.Decoder(LedTotals)
+_LOCAL_USAGE: Final = msgspec.json.Decoder(dict[int, StoredBytes])
+_SIZES: Final = msgspec.json.Decoder(dict[int, int])
+_STATES: Final = msgspec.json.Decoder(dict[int, msgspec.Raw])
+_STATUSES: Final = msgspec.json.Decoder(dict[int, RaftStatus])
+
+
+def read_led_totals(store: StreamStore, account: int) -> LedTotals:
     """Return the totals of an account's streams that this node leads."""
-    return msgspec.convert(await store.operate(summaries.LedUsage(account)), LedTotals)
+    return _LED_TOTALS.decode(store.led_totals(account))
 
 
 async def fetch_local_usage(store: StreamStore) -> dict[int, StoredBytes]:
     """Return the bytes in this node's replicas, by the ID of each account that has any."""
-    return msgspec.convert(await store.operate(summaries.LocalUsage()), dict[int, StoredBytes], str_keys=True)
+    return await store.summarize(summaries.LocalUsage(), _LOCAL_USAGE)
 
 
 async def fetch_sizes(store: StreamStore, groups: Sequence[int]) -> dict[int, int]:
     """Return the stored bytes of those streams that are open, by group."""
-    return {int(group): size for group, size in (await store.operate(summaries.StreamSizes(groups))).items()}
+    return await store.summarize(summaries.StreamSizes(groups), _SIZES)
 
 
-async def fetch_states(store: StreamStore, groups: Sequence[int]) -> dict[int, JsonObject]:
-    """Return the `state` in the info of those streams that are open, by group."""
-    return {int(group): state for group, state in (await store.operate(summaries.StreamStates(groups))).items()}
+async def fetch_states(store: StreamStore, groups: Sequence[int]) -> dict[int, msgspec.Raw]:
+    """Return the encoded `state` in the info of those streams that are open, by group."""
+    return await store.summarize(summaries.StreamStates(groups), _STATES)
 
 
 async def fetch_raft_statuses(store: StreamStore, groups: Sequence[int]) -> dict[int, RaftStatus]:
     """Return this node's view of those groups that it is a member of."""
-    response = await store.operate(summaries.GroupStatuses(groups)) if groups else {}
-    return msgspec.convert(response, dict[int, RaftStatus], str_keys=True)
+    return await store.summarize(summaries.GroupStatuses(groups), _STATUSES) if groups else {}

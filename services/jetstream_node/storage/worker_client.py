@@ -42,6 +42,7 @@ from services.shared.engine.streams import StreamIdentity, StreamWorker
 from services.shared.telemetry.log import Logger
 
 EVENTS_MAX: Final = 512
+_OBJECT: Final = msgspec.json.Decoder(dict[str, Any])
 
 T = TypeVar("T")
 
@@ -83,6 +84,13 @@ class _Waiter:
         if isinstance(self._outcome, ApiError):
             raise self._outcome
         return self._outcome
+
+
+def _encode(value: object) -> str:
+    try:
+        return msgspec.json.encode(value).decode()
+    except UnicodeEncodeError:  # a lone surrogate, which only an escape can represent
+        return json.dumps(value)
 
 
 class WorkerClient:
@@ -132,7 +140,7 @@ class WorkerClient:
                 self._resolve(request_id, ApiError(failure.err_code, failure.description, code=failure.code))
             case RequestCompleted(request_id, response):
                 assert response is not None, "a successful request has a response"
-                self._resolve(request_id, msgspec.json.decode(response))
+                self._resolve(request_id, response)
             case ArchiveChunk(request_id, next_seq, data):
                 self._resolve(request_id, (next_seq, data))
             case StreamNotification(group, text):
@@ -180,7 +188,7 @@ class WorkerClient:
         """
 
         def send(request_id: int) -> None:
-            data = json.dumps({**to_json(entry), "by": [self.incarnation, request_id]}).encode()
+            data = _encode({**to_json(entry), "by": [self.incarnation, request_id]}).encode()
             self._defer(partial(self._worker.propose, data, request_id))
 
         return await self._request(send)
@@ -202,7 +210,7 @@ class WorkerClient:
             seed=random.getrandbits(63),
             payload_bytes_max=self._payload_bytes_max,
         )
-        config = json.dumps(to_json(engine_config(assignment.config)))
+        config = _encode(to_json(engine_config(assignment.config)))
         await self._request(
             lambda request_id: self._worker.open_stream(
                 identity, config, request_id, initial_voters=assignment.initial_voters, nodes=assignment.hosts
@@ -213,29 +221,32 @@ class WorkerClient:
         await self._request(lambda request_id: self._worker.remove_stream(group, request_id))
 
     async def execute(self, group: int, command: Command[T]) -> T:
-        text = json.dumps(to_json(command))
+        text = _encode(to_json(command))
         response = await self._request(
             lambda request_id: self._defer(partial(self._worker.command, group, text, request_id))
         )
-        return from_json(response, command.result_type())
+        return from_json(msgspec.json.decode(response), command.result_type())
 
     async def query(self, group: int, query: Query[T]) -> T:
-        text = json.dumps(to_json(query))
+        text = _encode(to_json(query))
         response = await self._request(lambda request_id: self._worker.query(group, text, request_id))
-        return from_json(response, query.result_type())
+        return from_json(msgspec.json.decode(response), query.result_type())
 
     async def operate(self, operation: Operation) -> Mapping[str, Any]:
-        response: Mapping[str, Any] = await self._request(
-            lambda request_id: self._worker.operate(operation, request_id)
-        )
-        return response
+        return await self.summarize(operation, _OBJECT)
+
+    async def summarize(self, operation: Operation, decoder: msgspec.json.Decoder[T]) -> T:
+        return decoder.decode(await self._request(lambda request_id: self._worker.operate(operation, request_id)))
+
+    def led_totals(self, account: int) -> str:
+        return self._worker.led_totals(account)
 
     def operate_nowait(self, operation: Operation) -> None:
         self._worker.operate(operation)
 
     async def raft_status(self, group: int) -> RaftStatus:
         response = await self._request(lambda request_id: self._worker.group_status(group, request_id))
-        return msgspec.convert(response, RaftStatus)
+        return msgspec.json.decode(response, type=RaftStatus)
 
     async def confirm_leadership(self, group: int) -> None:
         await self._request(lambda request_id: self._worker.confirm_leadership(group, request_id))
@@ -256,7 +267,7 @@ class WorkerClient:
 
     async def restore(self, group: int, entries: bytes) -> int:
         response = await self._request(lambda request_id: self._worker.restore(group, entries, request_id))
-        consumed: int = response["taken"]
+        consumed: int = _OBJECT.decode(response)["taken"]
         return consumed
 
     def subscribe(self, subscriptions: Sequence[Subscription]) -> None:

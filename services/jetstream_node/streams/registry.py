@@ -9,6 +9,9 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterable
 from itertools import islice
+from typing import Final
+
+from msgspec import Raw
 
 from services.jetstream_node.meta.state_machine import AssignmentChange, StreamAssignment
 from services.jetstream_node.schema.config import render_config
@@ -19,6 +22,9 @@ from services.jetstream_node.streams.overlap import find_overlaps
 from services.jetstream_node.streams.subject_index import TOKENS_MAX, SubjectIndex
 from services.jetstream_node.streams.totals import StreamTotals, group_hash
 from services.shared.config.options.accounts import AccountJetStream
+from services.shared.wire.json_text import encode_large_json
+
+_NOT_ENCODED: Final = Raw()
 
 
 class Consumer:
@@ -39,14 +45,14 @@ class Stream:
     `reported_bytes` is the size that a leader on another node last reported, if the account has storage limits.
     """
 
-    __slots__ = ("_rendered", "_rendered_from", "assignment", "consumers", "reported_bytes")
+    __slots__ = ("_encoded", "_encoded_from", "assignment", "consumers", "reported_bytes")
 
     def __init__(self, assignment: StreamAssignment) -> None:
         self.consumers: dict[str, Consumer] = {}
         self.assignment = assignment
         self.reported_bytes = 0
-        self._rendered: JsonObject = {}
-        self._rendered_from: StreamConfig | None = None
+        self._encoded = _NOT_ENCODED
+        self._encoded_from: StreamConfig | None = None
 
     @property
     def config(self) -> StreamConfig:
@@ -54,11 +60,11 @@ class Stream:
         return self.assignment.config
 
     @property
-    def rendered_config(self) -> JsonObject:
-        """The configuration in the format of `STREAM.LIST`. Do not modify it."""
-        if self._rendered_from is not self.assignment.config:
-            self._rendered, self._rendered_from = render_config(self.config), self.config
-        return self._rendered
+    def encoded_config(self) -> Raw:
+        """The configuration in the format of `STREAM.LIST`."""
+        if self._encoded_from is not self.assignment.config:
+            self._encoded, self._encoded_from = Raw(encode_large_json(render_config(self.config))), self.config
+        return self._encoded
 
     @property
     def name(self) -> str:

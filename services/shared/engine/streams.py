@@ -259,6 +259,10 @@ class StreamWorker:
         """Return `(account, count)` for the counted API requests that the worker has answered since the last call."""
         return self._streams.take_api_counts()
 
+    def led_totals(self, account: int) -> str:
+        """Return the totals of an account's streams that this node leads, as JSON. They include all acknowledged changes."""
+        return self._streams.led_totals(account)
+
     def park_api_requests(self, account: int, stream: str, *, for_ns: int) -> None:
         """Keep the API requests for a stream, or the meta leader's reads if it is empty, from the control plane."""
         self._engine.park_api_requests(account, stream.encode(), for_ns)

@@ -7,12 +7,6 @@ from collections.abc import Sequence
 from services.shared.engine.operations import Operation
 
 
-class LedUsage(Operation, frozen=True):
-    """Get the totals of an account's streams that this node leads, for each replica count."""
-
-    account: int
-
-
 class LocalUsage(Operation, frozen=True):
     """Get the bytes in this node's replicas, by account."""
 

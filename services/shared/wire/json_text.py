@@ -1,6 +1,7 @@
 """Compact JSON in nats-server's format.
 
-Strings are HTML-escaped and keys keep their order. Pass floats through `json_number`.
+Strings are HTML-escaped and keys keep their order. Pass floats through `json_number`. A `msgspec.Raw` stands
+for the value that it encodes.
 """
 
 from __future__ import annotations
@@ -8,7 +9,9 @@ from __future__ import annotations
 import json
 from typing import Final
 
-_compact: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False).encode
+_compact: Final = json.JSONEncoder(
+    ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=lambda raw: json.loads(bytes(memoryview(raw)))
+).encode
 _ESCAPES: Final = tuple(
     (character.encode(), f"\\u{ord(character):04x}".encode()) for character in ("<", ">", "&", "\u2028", "\u2029")
 )

@@ -1,17 +1,21 @@
 //! Running totals of the streams that this node leads, for account info.
+//!
+//! The control plane reads them directly. The worker updates them before it acknowledges a change.
 
 use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
 
 use natsfleet_streams::stream::Storage;
 use serde::Serialize;
 
 use crate::replicas::quotas::StreamUsage;
+use crate::sys::lock;
 
 const HASH_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The totals of an account's streams with one replica count. Bytes are those of one replica.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct TierUsage {
+struct TierUsage {
     replicas: i64,
     memory: u64,
     file: u64,
@@ -20,9 +24,9 @@ pub(crate) struct TierUsage {
     checksum: u64,
 }
 
-/// The totals of each account.
-#[derive(Debug, Default)]
-pub(crate) struct LedUsage(HashMap<u32, Vec<TierUsage>>);
+/// The totals of each account. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct LedUsage(Arc<Mutex<HashMap<u32, Vec<TierUsage>>>>);
 
 /// Must equal `group_hash` in `services/jetstream_node/streams/totals.py`, also across releases.
 fn group_hash(group: u32) -> u64 {
@@ -31,22 +35,31 @@ fn group_hash(group: u32) -> u64 {
 }
 
 impl LedUsage {
-    /// Adds a stream if `sign` is 1, and subtracts it if `sign` is -1.
-    pub(crate) fn record(&mut self, group: u32, usage: StreamUsage, sign: i64) {
-        let tiers = self.0.entry(usage.account).or_default();
-        let replicas = usage.replicas.max(1);
-        if tiers.iter().all(|tier| tier.replicas != replicas) {
-            tiers.push(TierUsage { replicas, ..TierUsage::default() });
-        }
-        let add = |total: &mut u64, amount: u64| *total = total.wrapping_add(amount.wrapping_mul(sign as u64));
-        for tier in tiers.iter_mut().filter(|tier| tier.replicas == replicas) {
-            add(if usage.storage == Storage::Memory { &mut tier.memory } else { &mut tier.file }, usage.bytes);
-            add(&mut tier.consumers, usage.consumers);
-            add(&mut tier.checksum, group_hash(group));
+    /// Replaces a stream's share in one step. `None` means that this node does not lead it.
+    pub(crate) fn replace(&self, group: u32, before: Option<StreamUsage>, after: Option<StreamUsage>) {
+        let mut accounts = lock(&self.0);
+        for (usage, sign) in [(before, -1), (after, 1)] {
+            usage.inspect(|usage| record(accounts.entry(usage.account).or_default(), group, usage, sign));
         }
     }
 
-    pub(crate) fn of_account(&self, account: u32) -> &[TierUsage] {
-        self.0.get(&account).map_or(&[], Vec::as_slice)
+    /// Returns an account's totals as JSON. The Python side is `services/jetstream_node/storage/summaries.py`.
+    pub(crate) fn to_json(&self, account: u32) -> String {
+        let tiers = lock(&self.0).get(&account).cloned().unwrap_or_default();
+        format!(r#"{{"tiers":{}}}"#, serde_json::to_string(&tiers).unwrap_or_default())
+    }
+}
+
+/// Adds a stream if `sign` is 1, and subtracts it if `sign` is -1.
+fn record(tiers: &mut Vec<TierUsage>, group: u32, usage: &StreamUsage, sign: i64) {
+    let replicas = usage.replicas.max(1);
+    if tiers.iter().all(|tier| tier.replicas != replicas) {
+        tiers.push(TierUsage { replicas, ..TierUsage::default() });
+    }
+    let add = |total: &mut u64, amount: u64| *total = total.wrapping_add(amount.wrapping_mul(sign as u64));
+    for tier in tiers.iter_mut().filter(|tier| tier.replicas == replicas) {
+        add(if usage.storage == Storage::Memory { &mut tier.memory } else { &mut tier.file }, usage.bytes);
+        add(&mut tier.consumers, usage.consumers);
+        add(&mut tier.checksum, group_hash(group));
     }
 }

@@ -126,6 +126,10 @@ impl Quotas {
         if before == after {
             return;
         }
+        let [led_before, led_after] = [before, after].map(|state| state.and_then(|(usage, led)| led.then_some(usage)));
+        if led_before != led_after {
+            self.led_usage.replace(group, led_before, led_after);
+        }
         for (state, sign) in [(before, -1), (after, 1)] {
             let Some((usage, is_leader)) = state else {
                 self.charge(self.remote.get(&group).copied(), sign);
@@ -136,11 +140,10 @@ impl Quotas {
             let Some(account) = self.accounts.get_mut(&usage.account) else { continue };
             account.local.add(usage.storage, sign * usage.bytes as i64);
             if is_leader {
-                self.led_usage.record(group, usage, sign);
                 if account.is_limited() {
                     self.changed.insert(group);
                 }
-                if before.map(|(_, led)| led) != after.map(|(_, leads)| leads) {
+                if led_before.is_some() != led_after.is_some() {
                     _ = if sign > 0 { account.led.insert(group) } else { account.led.remove(&group) };
                 }
             }

@@ -1,13 +1,8 @@
 //! Reports on many streams in one response, as JSON. The Python side is `services/jetstream_node/storage/summaries.py`.
 
-use serde_json::{json, Map, Value};
+use serde_json::{json, Value};
 
 use crate::replicas::table::Replicas;
-
-/// Returns the totals of the streams that this node leads in an account.
-pub(crate) fn led_usage(replicas: &Replicas, account: u32) -> Value {
-    json!({"tiers": replicas.quotas().led_usage().of_account(account)})
-}
 
 /// Returns the bytes in this node's replicas, by account.
 pub(crate) fn local_usage(replicas: &Replicas) -> Value {
@@ -20,14 +15,17 @@ pub(crate) fn sizes(replicas: &Replicas, groups: &[u32]) -> Value {
 }
 
 /// Returns the `state` of stream info for those `groups` that are open.
-pub(crate) fn states(replicas: &mut Replicas, groups: &[u32]) -> Value {
-    let mut states = Map::new();
+pub(crate) fn states(replicas: &mut Replicas, groups: &[u32]) -> String {
+    let mut out = b"{".to_vec();
     for &group in groups {
         let Some(replica) = replicas.get_mut(group) else { continue };
-        states.insert(group.to_string(), replica.stream_mut().list_entry_state());
+        let separator = if out.len() > 1 { "," } else { "" };
+        out.extend_from_slice(format!(r#"{separator}"{group}":"#).as_bytes());
+        replica.stream_mut().push_state(&mut out);
         if replica.stream().is_corrupt() {
             replicas.process_effects(group);
         }
     }
-    states.into()
+    out.push(b'}');
+    String::from_utf8(out).unwrap_or_default()
 }

@@ -23,6 +23,7 @@ pub use crate::exchange::events::Event;
 use crate::exchange::events::EventQueue;
 use crate::exchange::Exchange;
 use crate::forwarder::Forwarder;
+use crate::replicas::led_usage::LedUsage;
 
 /// A handle to the streams of this process.
 pub struct Streams {
@@ -32,6 +33,7 @@ pub struct Streams {
     has_meta_group: bool,
     groups: Vec<u32>,
     api_counts: AnsweredCounts,
+    led_usage: LedUsage,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -43,7 +45,7 @@ impl Streams {
         let mut worker = StreamWorker::open(Arc::clone(&exchange), Clock::system(), Arc::clone(&events), node)?;
         let (peer_id, has_meta_group) = (worker.peer_id(), worker.has_meta_group());
         let groups = worker.local_groups()?.into_iter().collect();
-        let api_counts = worker.api_counts();
+        let (api_counts, led_usage) = (worker.api_counts(), worker.led_usage());
         let attached = Arc::clone(&exchange);
         forwarder.submit(move |event_loop| event_loop.attach_streams(attached));
         let thread = std::thread::Builder::new().name("nf-streams".into()).spawn(move || {
@@ -52,7 +54,7 @@ impl Streams {
                 std::process::abort();
             }
         })?;
-        Ok(Self { exchange, events, peer_id, has_meta_group, groups, api_counts, thread: Some(thread) })
+        Ok(Self { exchange, events, peer_id, has_meta_group, groups, api_counts, led_usage, thread: Some(thread) })
     }
 
     /// Returns the peer ID that this node uses in new groups. It changes if the WAL is lost.
@@ -73,6 +75,11 @@ impl Streams {
     /// Returns how many counted API requests of each account the worker has answered since the last call.
     pub fn take_api_counts(&self) -> Vec<(u32, u64)> {
         self.api_counts.take()
+    }
+
+    /// Returns the totals of an account's streams that this node leads, as JSON. Does not wait for the worker.
+    pub fn led_totals(&self, account: u32) -> String {
+        self.led_usage.to_json(account)
     }
 
     /// Returns a descriptor that is readable while events are pending.

@@ -9,7 +9,7 @@ pub use direct_get::Freshness;
 pub(crate) use direct_get::{direct_get, push_origin};
 pub(crate) use get_request::GetRequest;
 pub(crate) use message_get::get_message;
-pub(crate) use stream_info::{stream_info, stream_state, InfoRequest};
+pub(crate) use stream_info::{stream_info, InfoRequest};
 
 use crate::api::ApiError;
 use crate::error_codes::ErrorCode;

@@ -25,19 +25,6 @@ pub(crate) fn stream_info(
     consumer_count: usize,
     request: &InfoRequest,
 ) -> Value {
-    let mut info = stream_state(store, consumer_count, request);
-    if let Some(fields) = info.as_object_mut() {
-        fields.insert("config".to_string(), serde_json::to_value(config).unwrap_or_default());
-    }
-    info
-}
-
-/// Like `stream_info`, without the configuration.
-pub(crate) fn stream_state(
-    store: &mut Store<impl BlockStorage>,
-    consumer_count: usize,
-    request: &InfoRequest,
-) -> Value {
     let totals = store.totals();
     let is_new = totals.last_seq == 0;
     let first_time_ns = store.time_of(totals.first_seq).unwrap_or(i64::MIN);
@@ -79,9 +66,5 @@ pub(crate) fn stream_state(
         }
     }
     state.insert("consumer_count".to_string(), consumer_count.into());
-    let mut info = json!({"total": total, "offset": offset, "limit": limit});
-    if let Some(fields) = info.as_object_mut() {
-        fields.insert("state".to_string(), state.into());
-    }
-    info
+    json!({"total": total, "offset": offset, "limit": limit, "state": state, "config": config})
 }

@@ -29,27 +29,11 @@ impl<B: BlockStorage> Stream<B> {
         replicas: ReplicaList<'_>,
         now_ns: i64,
     ) -> Option<()> {
-        let (consumers, was_purged) = (self.contents.consumers().visible_count(), self.contents.was_purged());
-        let store = self.contents.store_mut();
-        let totals = store.totals();
-        let first_time_ns = store.time_of(totals.first_seq).unwrap_or(i64::MIN);
+        self.push_state(Fields(out).raw(&template.head).raw(r#","state":"#).0);
         let mut fields = Fields(out);
-        fields.raw(&template.head).number(r#","state":{"messages":"#, totals.messages);
-        fields.number(r#","bytes":"#, totals.bytes);
-        fields.number(r#","first_seq":"#, if totals.last_seq == 0 && !was_purged { 0 } else { totals.first_seq });
-        fields.time(r#","first_ts":"#, first_time_ns).number(r#","last_seq":"#, totals.last_seq);
-        fields.time(r#","last_ts":"#, totals.last_time_ns);
-        if totals.messages > 0 {
-            fields.number(r#","num_subjects":"#, store.subjects_len());
-            let missing = totals.last_seq + 1 - totals.first_seq - totals.messages;
-            if missing > 0 {
-                fields.number(r#","num_deleted":"#, missing);
-            }
-        }
-        fields.number(r#","consumer_count":"#, consumers).raw("}");
         template.push_cluster(&mut fields, replicas)?;
         fields.time(r#","ts":"#, now_ns).raw("}");
-        (store.lost().is_empty() && !self.is_corrupt()).then_some(())
+        (!self.is_corrupt()).then_some(())
     }
 
     /// Writes the response to `CONSUMER.INFO`.

@@ -59,7 +59,10 @@ mod tests {
             entry.push_records(&out.propose);
             let mut late = open(updated);
             late.apply(1, &entry.into_bytes(), &mut Effects::default());
-            assert_eq!(late.list_entry_state(), leader.list_entry_state());
+            let [mut late_state, mut leader_state] = [Vec::new(), Vec::new()];
+            late.push_state(&mut late_state);
+            leader.push_state(&mut leader_state);
+            assert_eq!(late_state, leader_state);
         }
     }
 }

@@ -1,21 +1,34 @@
 //! The figures that lists and totals need from each of many streams.
 
-use serde_json::Value;
+use serde_json::json;
 
 use super::Stream;
-use crate::query::{stream_state, InfoRequest};
+use crate::encoding::json::Fields;
 use crate::store::BlockStorage;
 
 impl<B: BlockStorage> Stream<B> {
-    /// Returns the `state` field of stream info.
-    pub fn list_entry_state(&mut self) -> Value {
-        let consumer_count = self.contents.consumers().visible_count();
-        let mut info = stream_state(self.contents.store_mut(), consumer_count, &InfoRequest::default());
-        let mut state = info.get_mut("state").map(Value::take).unwrap_or_default();
-        if let Some(first_seq) = state.get_mut("first_seq").filter(|_| self.contents.was_purged()) {
-            *first_seq = self.contents.store().totals().first_seq.into();
+    /// Writes the `state` object of stream info without options.
+    pub fn push_state(&mut self, out: &mut Vec<u8>) {
+        let (consumers, was_purged) = (self.contents.consumers().visible_count(), self.contents.was_purged());
+        let store = self.contents.store_mut();
+        let totals = store.totals();
+        let first_time_ns = store.time_of(totals.first_seq).unwrap_or(i64::MIN);
+        let mut fields = Fields(out);
+        fields.number(r#"{"messages":"#, totals.messages).number(r#","bytes":"#, totals.bytes);
+        fields.number(r#","first_seq":"#, if totals.last_seq == 0 && !was_purged { 0 } else { totals.first_seq });
+        fields.time(r#","first_ts":"#, first_time_ns).number(r#","last_seq":"#, totals.last_seq);
+        fields.time(r#","last_ts":"#, totals.last_time_ns);
+        if totals.messages > 0 {
+            fields.number(r#","num_subjects":"#, store.subjects_len());
+            let missing = totals.last_seq + 1 - totals.first_seq - totals.messages;
+            if missing > 0 {
+                fields.number(r#","num_deleted":"#, missing);
+            }
         }
-        state
+        if !store.lost().is_empty() {
+            fields.raw(r#","lost":"#).raw(&json!({"msgs": store.lost(), "bytes": 0}).to_string());
+        }
+        fields.number(r#","consumer_count":"#, consumers).raw("}");
     }
 
     /// Counts the stored messages.

@@ -19,5 +19,5 @@ async def test_engine_and_registry_agree_on_the_checksum(tmp_path: Path) -> None
         with patch.object(api.core.rpc, "call_leaders", side_effect=AssertionError("visited each stream")):
             assert (await api.request("INFO"))["consumers"] == 2
         # An earlier release reports no totals.
-        with patch.object(usage_collector, "fetch_led_totals", return_value=LedTotals()):
+        with patch.object(usage_collector, "read_led_totals", return_value=LedTotals()):
             assert (await api.request("INFO"))["consumers"] == 2

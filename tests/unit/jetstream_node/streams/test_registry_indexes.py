@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 
 import pytest
@@ -56,7 +57,8 @@ def test_indexes_follow_changes(seed: int) -> None:
             config.name for config in configs if any(overlap(subject, each) for each in config.subjects)
         )
         assert [stream.config for stream in account.mirrors_of("A")] == [each for each in configs if each.mirror]
-        assert [stream.rendered_config for stream in account.streams.values()] == list(map(render_config, configs))
+        encoded = [json.loads(bytes(stream.encoded_config)) for stream in account.streams.values()]
+        assert encoded == list(map(render_config, configs))
         for totals in (account.totals, registry.totals):
             assert totals.count(3) == sum(config.num_replicas == 3 for config in configs)
             reserved = sum(max(config.max_bytes, 0) * config.num_replicas for config in configs)

@@ -39,7 +39,6 @@ enum Operation {
     LeaveMeta {},
     Inspect {},
     Counters {},
-    LedUsage { account: u32 },
     LocalUsage {},
     StreamSizes { groups: Vec<u32> },
     StreamStates { groups: Vec<u32> },
@@ -139,7 +138,7 @@ impl StreamWorker {
         Ok(())
     }
 
-    /// Runs an operation and returns its response, unless that follows later.
+    /// Runs an operation and returns its response, unless that is sent separately.
     fn operate(&mut self, text: &str, request_id: u64) -> Result<Option<Value>, String> {
         let operation = serde_json::from_str(text).map_err(|error| error.to_string())?;
         let now_ns = self.clock.elapsed_ns();
@@ -178,10 +177,12 @@ impl StreamWorker {
                         .collect(),
                 ));
             }
-            Operation::LedUsage { account } => return Ok(Some(summaries::led_usage(&self.replicas, account))),
             Operation::LocalUsage {} => return Ok(Some(summaries::local_usage(&self.replicas))),
             Operation::StreamSizes { groups } => return Ok(Some(summaries::sizes(&self.replicas, &groups))),
-            Operation::StreamStates { groups } => return Ok(Some(summaries::states(&mut self.replicas, &groups))),
+            Operation::StreamStates { groups } => {
+                self.events.respond(request_id, Ok(summaries::states(&mut self.replicas, &groups)));
+                return Ok(None);
+            }
             Operation::GroupStatuses { groups } => {
                 let status = |group| status::group(&self.raft, &self.replicas, &self.meta, group, now_ns);
                 return Ok(Some(groups.iter().filter_map(|&id| Some((id.to_string(), status(id)?))).collect()));

@@ -32,6 +32,7 @@ use crate::maintenance::disk_space::DiskSpace;
 use crate::maintenance::reencryption::Reencryption;
 use crate::maintenance::scrub::Scrubber;
 use crate::replicas::direct_gets::DirectGets;
+use crate::replicas::led_usage::LedUsage;
 use crate::replicas::proposer::Proposer;
 use crate::replicas::table::Replicas;
 use crate::replication::leader_transfer::LeaderTransfers;
@@ -165,6 +166,10 @@ impl StreamWorker {
 
     pub(super) fn api_counts(&self) -> AnsweredCounts {
         self.api_reads.counts()
+    }
+
+    pub(super) fn led_usage(&self) -> LedUsage {
+        self.replicas.quotas().led_usage().clone()
     }
 
     /// Runs until stopped.
