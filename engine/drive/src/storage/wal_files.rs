@@ -195,7 +195,9 @@ impl WalDir {
         let spare = self.spares.iter().position(|(_, length)| *length == bytes).map(|at| self.spares.swap_remove(at).0);
         if spare.is_none() {
             // The spares have an obsolete size.
+            let handles: Vec<File> = self.spares.iter().filter_map(|(spare, _)| File::open(spare).ok()).collect();
             self.remove_spares();
+            handles.into_iter().for_each(|handle| self.close_removed(handle));
         }
         let source = spare.as_ref().unwrap_or(&path);
         let prepare = |file: File| {
@@ -243,16 +245,22 @@ impl WalDir {
         let path = self.path(segment);
         if !self.recycles || self.spares.len() >= SPARES_MAX || !is_current {
             fs::remove_file(path)?;
-            if self.recycles && self.thread.is_some() {
-                // Closing frees the blocks, which is slow. If no thread can be started, it happens here.
-                let _detached = std::thread::Builder::new().name("nf-wal-close".into()).spawn(move || drop(removed));
-            }
+            self.close_removed(removed);
             return Ok(());
         }
         let spare = path.with_extension("spare");
         fs::rename(path, &spare)?;
         self.spares.push((spare, bytes));
         Ok(())
+    }
+
+    /// Closes a removed file. That frees its blocks, which is slow, so another thread does it unless the space or the
+    /// erasure is needed now.
+    fn close_removed(&self, file: impl Send + 'static) {
+        if self.recycles && self.thread.is_some() {
+            // If no thread can be started, it happens here.
+            let _detached = std::thread::Builder::new().name("nf-wal-close".into()).spawn(move || drop(file));
+        }
     }
 
     /// Makes a new segment the active one.
