@@ -68,28 +68,26 @@ def build_consumer_info(
     stream: Stream, consumer: Consumer, view: ConsumerView, *, now: str, versions: bool = False
 ) -> JsonObject:
     """Build consumer info from the stream worker's `view`."""
-    state = to_json(view)
     info: JsonObject = {
         "stream_name": stream.name,
         "name": consumer.name,
         "created": consumer.created,
         "config": render_config(consumer.config, versions=versions),
+        "delivered": view.delivered,
+        "ack_floor": view.ack_floor,
+        "num_ack_pending": view.num_ack_pending,
+        "num_redelivered": view.num_redelivered,
+        "num_waiting": view.num_waiting,
+        "num_pending": view.num_pending,
     }
-    info |= {name: state[name] for name in _CONSUMER_FIELDS if name in state}
-    info["ts"] = now
-    return info | {name: state[name] for name in ("priority_groups", "reset_seq") if name in state}
-
-
-_CONSUMER_FIELDS: Final = (
-    "delivered",
-    "ack_floor",
-    "num_ack_pending",
-    "num_redelivered",
-    "num_waiting",
-    "num_pending",
-    "cluster",
-    "push_bound",
-    "paused",
-    "pause_remaining",
-    "dead_letters",
-)
+    optional = {
+        "cluster": view.cluster,
+        "push_bound": view.push_bound,
+        "paused": view.paused,
+        "pause_remaining": view.pause_remaining,
+        "dead_letters": view.dead_letters and to_json(view.dead_letters),
+        "ts": now,
+        "priority_groups": view.priority_groups,
+        "reset_seq": view.reset_seq,
+    }
+    return info | {name: value for name, value in optional.items() if value}

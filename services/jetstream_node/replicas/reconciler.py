@@ -229,6 +229,9 @@ class Reconciler:
         def is_serving() -> bool:
             return replica.is_serving and replica.version >= assignment.version
 
+        if is_serving() and not replica.open_error:
+            return
+
         def is_done() -> bool:
             is_withheld = replica.is_open and self._is_disabled(group)
             return is_serving() or is_withheld or bool(replica.open_error) or group not in self._machine.by_group

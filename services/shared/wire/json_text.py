@@ -39,6 +39,6 @@ def json_number(value: float) -> int | float:
 def _escape_html(text: bytes) -> bytes:
     # These characters occur in JSON only inside strings.
     for character, escape in _ESCAPES:
-        if character[:1] in text and character in text:  # A single-byte search is faster on long input.
+        if character[0] in text and character in text:  # A single-byte search is faster on long input.
             text = text.replace(character, escape)
     return text
