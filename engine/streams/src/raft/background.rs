@@ -16,7 +16,7 @@ use crate::wal::WalFiles;
 /// The write in flight and the messages that wait for a write.
 #[derive(Debug, Default)]
 pub(super) struct Background {
-    batch: Option<Batch>,
+    pub(super) batch: Option<Batch>,
     /// Sent when `batch` is durable.
     covered: Vec<Envelope>,
     /// Queued after `batch` was submitted.
@@ -26,9 +26,11 @@ pub(super) struct Background {
 impl Replica {
     /// Returns whether a message may depend on unsynced state. A forwarded `Join` does not, and must not become stale.
     fn must_hold(&self, envelope: &Envelope) -> bool {
-        let is_unsynced =
-            self.hard_state_dirty || self.serial != self.stable_serial || self.stable < self.log.last_index();
-        is_unsynced && !matches!(envelope.message, Message::ForwardedJoin { .. })
+        self.is_unsynced() && !matches!(envelope.message, Message::ForwardedJoin { .. })
+    }
+
+    fn is_unsynced(&self) -> bool {
+        self.hard_state_dirty || self.serial != self.stable_serial || self.stable < self.log.last_index()
     }
 
     /// Returns the part of an acknowledgement that is durable already. It keeps the leader's quorum check and its reads
@@ -79,7 +81,10 @@ impl<F: WalFiles> MultiRaft<F> {
             if written.is_ok() {
                 covered.iter().for_each(|envelope| self.nodes.send(envelope, now_ns));
             }
-            groups.extend(batch.groups());
+            // The groups visited below join the next batch, so those that this one does not affect must drop out.
+            let is_affected = |replica: &Replica| written.is_err() || replica.is_unsynced() || replica.has_unapplied();
+            let affected = |group: &&GroupId| self.replicas.get(group).is_some_and(|replica| is_affected(replica));
+            groups.extend(batch.groups().iter().filter(affected));
             self.complete(batch, written, now_ns);
         }
         for group in groups {

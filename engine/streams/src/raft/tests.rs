@@ -106,6 +106,22 @@ fn stalled_disks_delay_commits_but_cause_no_election() {
 }
 
 #[test]
+fn back_to_back_background_writes_forget_the_groups_of_earlier_ones() {
+    let mut cluster = Cluster::new(1);
+    (1..=50).for_each(|group| cluster.create(group));
+    cluster.run(10);
+    cluster.nodes[0].files().is_deferred = true;
+    for group in 1..=50 {
+        cluster.nodes[0].propose(group, vec![1], cluster.now_ns).unwrap();
+        cluster.run(1);
+        let groups = cluster.nodes[0].background.batch.as_ref().unwrap().groups();
+        assert!(groups.len() <= 3, "{groups:?}");
+    }
+    cluster.run(1);
+    assert_eq!(cluster.outputs[0].committed.len(), 50);
+}
+
+#[test]
 fn failed_background_write_is_repeated_before_it_commits() {
     let mut cluster = Cluster::new(1);
     cluster.create(7);

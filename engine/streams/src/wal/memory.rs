@@ -15,6 +15,8 @@ pub(crate) struct MemoryFiles {
     pub syncs: Arc<Mutex<usize>>,
     /// Writes run in the background, and none completes.
     pub is_stalled: bool,
+    /// Writes run in the background, and complete when polled.
+    pub is_deferred: bool,
 }
 
 impl MemoryFiles {
@@ -59,7 +61,7 @@ impl WalFiles for MemoryFiles {
     }
 
     fn defer(&mut self, _bytes: usize) -> bool {
-        self.is_stalled
+        self.is_stalled || self.is_deferred
     }
 
     fn poll_deferred(&mut self) -> Poll<Result<(), FileError>> {
