@@ -14,6 +14,10 @@ _OVERWRITES = 200
 _APPEND_BYTES = 8 * 1024 * 1024
 _APPENDS = 8
 _APPEND_RUNS = 3
+_STALL_S = 0.02
+_STEADY_S = 3.0
+_STEADY_WAIT_S_MAX = 60.0
+_STEADY_PAUSE_S = 0.005
 
 
 def fdatasync_seconds(directory: Path) -> float:
@@ -54,3 +58,18 @@ def evict(directory: Path) -> None:
             with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
                 os.fsync(file.fileno())
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def wait_steady(directory: Path) -> None:
+    """Wait until the disk has not stalled for a few seconds, or for a minute at most.
+
+    A virtual machine that returns evicted pages to its host can freeze its disk meanwhile, whatever runs on it.
+    """
+    begin = steady_since = time.monotonic()
+    with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+        while (now := time.monotonic()) < min(steady_since + _STEADY_S, begin + _STEADY_WAIT_S_MAX):
+            os.pwrite(file.fileno(), bytes(_PAGE_BYTES), 0)
+            os.fdatasync(file.fileno())
+            if time.monotonic() - now > _STALL_S:
+                steady_since = time.monotonic()
+            time.sleep(_STEADY_PAUSE_S)
