@@ -335,3 +335,9 @@ pub fn request_short_time_slice() {
         unsafe { libc::syscall(libc::SYS_sched_setattr, 0, std::ptr::from_ref(&attr), 0) };
     }
 }
+
+/// Lowers the calling thread's priority by `steps` nice levels. On Linux, other threads keep theirs.
+pub(crate) fn lower_thread_priority(steps: i32) {
+    // SAFETY: the call takes no pointers. If it fails, the priority stays as it is.
+    unsafe { libc::nice(steps) };
+}

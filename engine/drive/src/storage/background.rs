@@ -14,6 +14,8 @@ use crate::sys::lock;
 /// Concurrent fsyncs share the file system's journal commits.
 const CHECKPOINT_THREADS: usize = 4;
 const LOAD_THREADS: usize = 4;
+/// On a busy CPU, replaying a backlog yields to live traffic.
+const LOAD_NICE: i32 = 15;
 /// Further writeback requests are dropped. The checkpoint's fsync covers them.
 const WRITEBACKS_MAX: usize = 64;
 
@@ -39,7 +41,7 @@ impl Default for Background {
         Self {
             checkpoints: TaskPool::new("nf-checkpoint", CHECKPOINT_THREADS),
             writeback: TaskPool::new("nf-writeback", 1),
-            loads: TaskPool::new("nf-load", LOAD_THREADS),
+            loads: TaskPool::new("nf-load", LOAD_THREADS).with_nice(LOAD_NICE),
             writebacks: Arc::default(),
             writing: Arc::default(),
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-use crate::sys::lock;
+use crate::sys::{lock, lower_thread_priority};
 
 type Task = Box<dyn FnOnce() + Send>;
 
@@ -26,6 +26,7 @@ struct Shared {
 pub(super) struct TaskPool {
     name: &'static str,
     threads_max: usize,
+    nice: i32,
     shared: Arc<Shared>,
 }
 
@@ -37,15 +38,24 @@ impl fmt::Debug for TaskPool {
 
 impl TaskPool {
     pub(super) fn new(name: &'static str, threads_max: usize) -> Self {
-        Self { name, threads_max, shared: Arc::default() }
+        Self { name, threads_max, nice: 0, shared: Arc::default() }
+    }
+
+    /// Runs the threads this many nice levels below the thread that queues the tasks.
+    pub(super) fn with_nice(mut self, nice: i32) -> Self {
+        self.nice = nice;
+        self
     }
 
     /// Queues a task. If the system allows no thread at all, the task runs on the caller's.
     pub(super) fn spawn(&self, task: impl FnOnce() + Send + 'static) {
         let mut queue = lock(&self.shared.queue);
         if queue.idle <= queue.tasks.len() && queue.threads < self.threads_max {
-            let shared = Arc::clone(&self.shared);
-            let started = std::thread::Builder::new().name(self.name.into()).spawn(move || shared.serve());
+            let (shared, nice) = (Arc::clone(&self.shared), self.nice);
+            let started = std::thread::Builder::new().name(self.name.into()).spawn(move || {
+                lower_thread_priority(nice);
+                shared.serve();
+            });
             queue.threads += usize::from(started.is_ok());
         }
         if queue.threads == 0 {
@@ -82,5 +92,23 @@ impl Shared {
         let mut queue = self.arrived.wait_while(queue, has_to_wait).unwrap_or_else(PoisonError::into_inner);
         queue.idle -= 1;
         queue.tasks.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn current_nice() -> i32 {
+        // SAFETY: the call takes no pointers.
+        unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
+    }
+
+    #[test]
+    fn only_the_pool_threads_get_the_lower_priority() {
+        let (before, (sender, receiver)) = (current_nice(), std::sync::mpsc::channel());
+        let pool = TaskPool::new("test", 1).with_nice(3);
+        pool.spawn(move || sender.send(current_nice()).unwrap());
+        assert_eq!((receiver.recv().unwrap(), current_nice()), ((before + 3).min(19), before));
     }
 }
