@@ -1,4 +1,4 @@
-"""Direct gets from followers and mirrors. Each scenario must work at every site."""
+"""Repeated API reads, and direct gets from followers and mirrors. Each scenario must work at every site."""
 
 from __future__ import annotations
 
@@ -39,3 +39,19 @@ async def direct_get_from_mirror(session):
         f"STREAM.UPDATE.{session.name}", name=session.name, subjects=[session.subject], num_replicas=session.replicas
     )
     assert (await last_message(session, stale="mirror")).data == b"1"
+
+
+async def api_reads_after_write(session):
+    """The engine answers all but the first info and message get."""
+    await session.stream()
+    await session.api(f"CONSUMER.CREATE.{session.name}.C", stream_name=session.name, config={"durable_name": "C"})
+    for _ in range(3):
+        [seq] = await session.fill([b"x"])
+        state = (await session.api(f"STREAM.INFO.{session.name}"))["state"]
+        assert state["last_seq"] == seq
+        assert (await session.api(f"STREAM.MSG.GET.{session.name}", seq=seq))["message"]["seq"] == seq
+        assert (await session.api(f"CONSUMER.INFO.{session.name}.C"))["num_pending"] == seq
+        assert (await session.api("STREAM.NAMES", subject=session.subject))["streams"] == [session.name]
+        [listed] = (await session.api("STREAM.LIST", subject=session.subject))["streams"]
+        assert listed["state"] == state
+        assert (await session.api("INFO"))["storage"] >= state["bytes"]

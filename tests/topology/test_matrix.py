@@ -10,7 +10,7 @@ from tests.kit.deployments import deployment
 from tests.kit.servers import ServerKind
 from tests.topology.dead_letter_scenarios import dead_letters
 from tests.topology.layouts import LAYOUTS
-from tests.topology.read_scenarios import direct_get_after_write, direct_get_from_mirror
+from tests.topology.read_scenarios import api_reads_after_write, direct_get_after_write, direct_get_from_mirror
 from tests.topology.scenarios import SCENARIOS, backup, pull
 from tests.topology.sites import run_at
 
@@ -19,7 +19,7 @@ def applies(kind, site, scenario):
     """Exclude the cases that nats-server 2.15.1 fails: a restore through an import and a pull through
     `default_js_domain`.
     """
-    if scenario is dead_letters:
+    if scenario in (dead_letters, api_reads_after_write):
         return kind is ServerKind.NATSFLEET
     if scenario in (direct_get_after_write, direct_get_from_mirror):
         return kind is ServerKind.NATSFLEET  # nats-server does not mark stale answers
@@ -37,7 +37,7 @@ CELLS = [
     for layout, (kinds, sites) in LAYOUTS.items()
     for kind in kinds
     for site in sites
-    for scenario in (*SCENARIOS, dead_letters)
+    for scenario in (*SCENARIOS, dead_letters, api_reads_after_write)
     if applies(kind, site, scenario)
 ]
 

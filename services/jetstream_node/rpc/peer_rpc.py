@@ -88,8 +88,9 @@ class PeerRpc:
     async def fetch_list_entries(self, groups: Collection[int], *, now: str) -> dict[int, JsonObject | msgspec.Raw]:
         """Like `call_leaders`, for the entries of `STREAM.LIST`. Those of other nodes are not decoded."""
         call = GetInfo(now, versions=False)
-        entries: dict[int, JsonObject | msgspec.Raw] = {**await self._server.execute_on_led_groups(groups, call)}
-        for response in await self._call_remaining(groups, entries, call):
+        local = await self._server.execute_on_led_groups(groups, call)
+        entries: dict[int, JsonObject | msgspec.Raw] = {**local}
+        for response in await self._call_remaining(groups, local, call):
             entries |= msgspec.json.decode(response, type=ListResponse).entries or {}
         return entries
 

@@ -160,7 +160,7 @@ async def test_consumer_request_survives_leadership_loss(tmp_path: Path, call: s
 
         async def query_then_step_down(group: int, request: Any) -> Any:
             result = await query(group, request)
-            api.core.lifecycle.stop_serving(group, deleted=False)
+            await api.core.lifecycle.stop_serving(group, deleted=False)
             return result
 
         with patch.object(api.core.store, "query", query_then_step_down):

@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -34,6 +35,11 @@ def test_html_characters_are_escaped() -> None:
 
 def test_lone_surrogate_is_replaced() -> None:
     assert encode_large_json({"name": "a\ud800"}) == encode_json({"name": "a\ud800"}) == b'{"name":"a?"}'
+
+
+def test_encoded_value_survives_a_lone_surrogate_beside_it() -> None:
+    value = {"name": "\ud800", "state": msgspec.Raw(b'{"a":1}')}
+    assert encode_large_json(value) == b'{"name":"?","state":{"a":1}}'
 
 
 @pytest.mark.parametrize(("value", "text"), [(2.0, b"2"), (0.5, b"0.5"), (-0.25, b"-0.25")])
