@@ -141,6 +141,11 @@ impl Replica {
     /// Starts an election, or its pre-vote phase.
     pub fn campaign(&mut self, pre_vote: bool, forced: bool, ctx: &mut Context<'_>) {
         let alone = self.members().has_quorum(|peer| peer == self.me);
+        if alone && self.stable < self.log.last_index() {
+            // A crash could undo the configuration that makes this replica the only voter, and its term with it.
+            (self.quiesced, self.due_ns) = (false, ctx.now_ns + ctx.settings.heartbeat_ns);
+            return;
+        }
         self.abort_leader_work(ctx);
         if !pre_vote || alone {
             (self.term, self.vote, self.hard_state_dirty) = (self.term + 1, self.me, true);

@@ -162,6 +162,31 @@ fn transfer_to_a_departing_voter_does_not_block_the_last_one() {
 }
 
 #[test]
+fn last_voter_elects_itself_only_once_that_configuration_is_durable() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(7);
+    cluster.run(3000);
+    let (leader, now_ns) = (cluster.leader(7), cluster.now_ns);
+    let last = (leader + 1) % 3;
+    cluster.nodes[leader].change_members(7, 1, &[last as u32 + 1], now_ns).unwrap();
+    let is_alone = |cluster: &Cluster, at: usize| cluster.nodes[at].replicas[&7].members().voters_outgoing.is_empty();
+    for expected in [false, true] {
+        while is_alone(&cluster, leader) != expected {
+            cluster.run(1);
+        }
+    }
+    cluster.nodes[last].files().is_stalled = true;
+    cluster.run(10);
+    cluster.nodes[leader].remove(7);
+    cluster.run(5000);
+    // After a power failure it would be back in the joint configuration, and could vote for another in the same term.
+    assert!(is_alone(&cluster, last) && !cluster.nodes[last].status(7, cluster.now_ns).unwrap().is_leader);
+    cluster.nodes[last].files().is_stalled = false;
+    cluster.run(3000);
+    assert_eq!(cluster.leader(7), last);
+}
+
+#[test]
 fn full_disk_rejects_proposals_until_space_is_freed() {
     let files = MemoryFiles::default();
     let (mut raft, _) = MultiRaft::open(files.clone(), RaftConfig::new(1, 1), 1).unwrap();
