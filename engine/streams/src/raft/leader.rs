@@ -18,6 +18,8 @@ const MAX_LEARNER_LAG: u64 = 64;
 const COMMIT_NOTIFY_NS: u64 = 10_000_000;
 /// Idle heartbeat intervals before a group quiesces. A rarely used group pays for these heartbeats with every entry.
 const QUIESCE_HEARTBEATS: u64 = 1;
+/// The same while a follower is unreachable. It may have recovered the group alone, and then only responds to these.
+const DEGRADED_QUIESCE_HEARTBEATS: u64 = 8;
 
 impl Replica {
     fn require_leader(&mut self) -> Result<&mut LeaderState, RaftError> {
@@ -237,7 +239,8 @@ impl Replica {
         let Some(leader_state) = self.leader_state() else { return false };
         let (last, members) = (self.log.last_index(), self.members());
         let alive = |peer: PeerId| ctx.nodes.is_alive(peer.node, ctx.now_ns);
-        ctx.now_ns > leader_state.last_active_ns + QUIESCE_HEARTBEATS * ctx.settings.heartbeat_ns
+        let heartbeats = if members.all().all(alive) { QUIESCE_HEARTBEATS } else { DEGRADED_QUIESCE_HEARTBEATS };
+        ctx.now_ns > leader_state.last_active_ns + heartbeats * ctx.settings.heartbeat_ns
             && self.commit == last
             && leader_state.reads.is_empty()
             && leader_state.transferee.is_none()
