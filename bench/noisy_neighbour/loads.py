@@ -56,7 +56,7 @@ def measure(deployment: Deployment, plan: Plan, load: str, number: int) -> Round
     """Run round `number`, with both accounts connected to server `number`."""
     if load == "replay":
         disk.evict(deployment.store)
-        disk.wait_steady(deployment.directory)
+    disk.wait_steady(deployment.directory)
     port, kinds = deployment.server(number).load_port, list(probe.REQUESTS)
     with probe.probing(port, kinds, per_second=plan.probes_per_second, user=_PROBED_USER) as latencies:
         noisy = _run_load(deployment, plan, load, number)
