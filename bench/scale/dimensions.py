@@ -22,6 +22,8 @@ class Dimension:
     publish: Operation
     # Succeeds only while an object has a leader.
     check: Operation
+    # An object's first info costs more than later ones, so it is measured separately.
+    info: Operation
     # Operations that are spread over all objects, by name.
     timed: Mapping[str, Operation]
 
@@ -36,6 +38,7 @@ def streams(replicas: int) -> Dimension:
         create=operations.create_stream(replicas),
         publish=publish,
         check=publish,
+        info=operations.STREAM_INFO,
         timed={
             "publish": publish,
             "stream info": operations.STREAM_INFO,
@@ -56,6 +59,7 @@ def consumers() -> Dimension:
         create=operations.CREATE_CONSUMER,
         publish=publish,
         check=operations.CONSUMER_INFO,
+        info=operations.CONSUMER_INFO,
         timed={
             "publish": publish,
             "consumer info": operations.CONSUMER_INFO,

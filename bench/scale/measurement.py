@@ -87,6 +87,9 @@ def measure(launch: LaunchSpec, plan: Plan, size: int) -> Measurement:
         memory_bytes = deployment.memory_bytes()
         result.figures["memory, MiB"] = memory_bytes / MEBIBYTE
         result.figures[f"memory per {plan.dimension.noun}, KiB"] = (memory_bytes - empty_bytes) / result.reached / 1024
+        with result.step("first info"):
+            load = plan.dimension.info.counted(range(result.reached))
+            result.add_cost("first info", deployment.generate(load, server=leader + 1))
         for name, operation in plan.dimension.timed.items():
             with result.step(name):
                 load = operation.timed(plan.operation_seconds, cycle=result.reached)
