@@ -424,7 +424,7 @@ impl<F: WalFiles> MultiRaft<F> {
         if self.membership_changed {
             self.refresh_peers();
         }
-        let heartbeat_ns = self.nodes.send_heartbeats(now_ns, self.settings.heartbeat_ns);
+        let heartbeat_due_ns = self.nodes.send_heartbeats(now_ns, self.settings.heartbeat_ns);
         while let Some(group) = self.timers.pop_due(now_ns) {
             match self.replicas.get(&group).map_or(u64::MAX, |replica| replica.due_ns) {
                 // The next `ready` schedules the group again.
@@ -432,7 +432,7 @@ impl<F: WalFiles> MultiRaft<F> {
                 due_ns => self.timers.schedule(group, due_ns),
             }
         }
-        let next_ns = heartbeat_ns.into_iter().chain(self.timers.next_due_ns()).min().unwrap_or(u64::MAX);
+        let next_ns = heartbeat_due_ns.into_iter().chain(self.timers.next_due_ns()).min().unwrap_or(u64::MAX);
         // Coalesce timers that are close together.
         self.due_ns = next_ns.max(now_ns + self.settings.heartbeat_ns / 16);
     }
