@@ -12,6 +12,7 @@
 //! | [`protocol`] | Parsers, messages, error texts |
 //! | [`subjects`] | Subject syntax, sublists, mappings, permissions |
 //! | [`imports`] | Compiled stream and service imports |
+//! | [`mqtt`] | The MQTT codec and sessions |
 //! | [`monitoring`] | Events, counters and views for the control plane |
 //! | `accounts` | The account table |
 //! | [`connections`] | Connections, their output, timers and subscriptions |
@@ -28,6 +29,7 @@ pub mod connections;
 pub mod engine;
 pub mod imports;
 pub mod monitoring;
+pub mod mqtt;
 pub mod protocol;
 pub mod role_link;
 mod routing;

@@ -134,6 +134,7 @@ pub(crate) struct HandoverArgs {
     interest_only: bool,
     jetstream: bool,
     natsfleet: bool,
+    mqtt: bool,
 }
 
 /// `(before_account, after_account, after_rtt)`
@@ -208,6 +209,7 @@ impl From<HandoverArgs> for Admission {
             interest_only: handover.interest_only,
             jetstream: handover.jetstream,
             natsfleet: handover.natsfleet,
+            mqtt: handover.mqtt,
         }
     }
 }

@@ -153,6 +153,7 @@ pub fn to_python<'py>(py: Python<'py>, event: Event) -> PyResult<Bound<'py, PyAn
                 .into_pyobject(py)?
                 .into_any()
         }
+        Event::Mqtt { cid, event } => crate::mqtt::event_to_python(py, cid, *event)?,
         Event::Interest { watch, interested } => ("InterestChanged", watch, interested).into_pyobject(py)?.into_any(),
         Event::SlowConsumer { cid, text } => ("SlowConsumer", cid, &*text).into_pyobject(py)?.into_any(),
         Event::Trace { cid, direction, line, body } => {

@@ -12,6 +12,7 @@ mod explain;
 mod imports;
 mod manual;
 mod mappings;
+mod mqtt;
 mod offline;
 mod permissions;
 mod process;
@@ -35,6 +36,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<manual::ManualEngine>()?;
     module.add_class::<imports::Imports>()?;
     module.add_class::<mappings::Mappings>()?;
+    module.add_class::<mqtt::Mqtt>()?;
     module.add_class::<permissions::CompiledPermissions>()?;
     module.add_class::<streams::Streams>()?;
     module.add_class::<offline::OfflineStore>()?;

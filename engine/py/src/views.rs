@@ -93,6 +93,12 @@ pub fn totals<'py>(py: Python<'py>, totals: &Totals, now_ns: u64) -> PyResult<Bo
     dict.set_item("stalled", totals.stalled)?;
     dict.set_item("flush_stalls", totals.flush_stalls)?;
     dict.set_item("punts", totals.punts)?;
+    dict.set_item("mqtt_connections", totals.mqtt.conns)?;
+    for (qos, count) in totals.mqtt.received.iter().enumerate() {
+        dict.set_item(format!("mqtt_received_qos{qos}"), count)?;
+    }
+    dict.set_item("mqtt_store_failures", totals.mqtt.store_failures)?;
+    dict.set_item("mqtt_protocol_errors", totals.mqtt.protocol_errors)?;
     dict.set_item("now_ns", now_ns)?;
     Ok(dict)
 }

@@ -101,6 +101,8 @@ pub struct Admission {
     pub jetstream: bool,
     /// The peer runs natsfleet and can throttle its publishers on request.
     pub natsfleet: bool,
+    /// The client speaks MQTT.
+    pub mqtt: bool,
 }
 
 impl Default for Admission {
@@ -131,6 +133,7 @@ impl Default for Admission {
             interest_only: false,
             jetstream: false,
             natsfleet: false,
+            mqtt: false,
         }
     }
 }

@@ -6,6 +6,8 @@ use crate::connections::gateway_state::GatewayState;
 use crate::connections::last_match::LastMatch;
 use crate::connections::link_trace::LinkTrace;
 use crate::monitoring::{AcceptInfo, ConnView, Traffic};
+use crate::mqtt::codec::Version;
+use crate::mqtt::endpoint::Endpoint;
 use crate::protocol::client::Publish;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::server::Dialect;
@@ -42,6 +44,8 @@ pub struct Conn {
     pub(crate) gateway_replies: Option<Box<ReplyMap>>,
     /// Set on a role link that has carried a traced message.
     pub(crate) link_trace: Option<Box<LinkTrace>>,
+    /// Set on MQTT connections, and on the connection through which an account's sessions use JetStream.
+    pub(crate) mqtt: Option<Box<Endpoint>>,
     pub(crate) traffic: Traffic,
     /// Number of times this publisher was stalled by a slow subscriber.
     pub(super) stalls: u64,
@@ -85,6 +89,7 @@ impl Conn {
     pub(crate) fn new(admission: Admission, seed: u64, now_ns: u64) -> Self {
         Self {
             kind: admission.kind,
+            mqtt: admission.mqtt.then(Box::default),
             admission,
             out: OutBuf::default(),
             subs: BytesMap::with_hasher(seeded_state(seed)),
@@ -154,6 +159,19 @@ impl Conn {
     /// Returns true once CONNECT has been accepted, or if none is required.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.admission.auth_timeout_ns.is_none()
+    }
+
+    pub(crate) fn mqtt_version(&self) -> Option<Version> {
+        self.mqtt.as_ref().map(|endpoint| endpoint.format.version)
+    }
+
+    /// Remembers the gateway form of a delivered message's reply subject, for the response.
+    #[inline]
+    pub(crate) fn remember_gateway_reply(&mut self, message: &Message<'_>) {
+        if !message.gateway_reply.is_empty() {
+            let reply_map = self.gateway_replies.get_or_insert_with(|| Box::new(ReplyMap::new(message.from_cid)));
+            reply_map.insert(message.reply, message.gateway_reply, message.now_ns);
+        }
     }
 
     /// Returns the close reason if the connection is closing.

@@ -9,7 +9,7 @@ use crate::monitoring::TracedConn;
 use crate::protocol::ConnKind;
 
 /// Metadata keys, each with its name in the `client` object of an advisory.
-const CLIENT_FIELDS: [(&str, &str); 8] = [
+const CLIENT_FIELDS: [(&str, &str); 9] = [
     ("ip", "host"),
     ("user", "user"),
     ("name", "name"),
@@ -18,6 +18,7 @@ const CLIENT_FIELDS: [(&str, &str); 8] = [
     ("issuer", "issuer_key"),
     ("user_name", "name_tag"),
     ("tags", "tags"),
+    ("mqtt_client", "client_id"),
 ];
 
 /// The server at the other end of a route, gateway or leafnode connection.
@@ -77,7 +78,7 @@ impl Conn {
             set("kind", Some("Leafnode".into()));
         } else {
             set("kind", Some("Client".into()));
-            set("client_type", Some(text("listener").filter(|&name| name == "websocket").unwrap_or("nats").into()));
+            set("client_type", Some(text("listener").filter(|&name| name != "client").unwrap_or("nats").into()));
         }
         details
     }

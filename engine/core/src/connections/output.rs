@@ -6,7 +6,8 @@
 use crate::accounts::Accounts;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
-use crate::monitoring::{Event, Totals};
+use crate::monitoring::{Direction, Event, Totals};
+use crate::mqtt::endpoint::Arrival;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::{push_tail, ConnKind, Message};
 use crate::settings::Settings;
@@ -34,7 +35,9 @@ pub(crate) struct Output {
     unflushed_bytes: usize,
     needs_flush: bool,
     stall: bool,
-    /// Frames dropped on role links.
+    /// Messages for MQTT sessions.
+    mqtt_arrivals: Vec<Arrival>,
+    /// Frames dropped on role links, and messages that an MQTT client could not send or receive.
     dropped: u64,
     next_report_ns: u64,
 }
@@ -56,6 +59,10 @@ impl Output {
             conn.dirty = true;
             self.dirty.push(slot);
         }
+    }
+
+    pub(crate) fn push_mqtt_arrival(&mut self, arrival: Arrival) {
+        self.mqtt_arrivals.push(arrival);
     }
 
     pub(crate) fn close_later(&mut self, slot: u32, reason: CloseReason) {
@@ -136,9 +143,36 @@ impl Connections {
         self.output.buffer_pool.next_due_ns()
     }
 
-    /// Queues protocol bytes. They count towards the pending limit, so a peer that never reads them becomes a slow
-    /// consumer.
+    pub(crate) fn has_mqtt_arrivals(&self) -> bool {
+        !self.output.mqtt_arrivals.is_empty()
+    }
+
+    pub(crate) fn take_mqtt_arrivals(&mut self) -> Vec<Arrival> {
+        std::mem::take(&mut self.output.mqtt_arrivals)
+    }
+
+    /// Queues bytes of the NATS protocol, which an MQTT client does not get.
     pub(crate) fn send(&mut self, slot: u32, bytes: &[u8]) {
+        let Some(kind) = self.slots.get(slot).filter(|conn| conn.mqtt.is_none()).map(|conn| conn.kind) else { return };
+        self.queue_output(slot, bytes);
+        if self.settings.trace && !kind.is_role_link() {
+            self.trace_out(slot, bytes);
+        }
+    }
+
+    /// Queues an MQTT packet.
+    pub(crate) fn send_packet(&mut self, slot: u32, packet: &[u8]) {
+        if let Some(conn) = self.slots.get_mut(slot) {
+            self.output.ensure_buffer(&mut conn.out);
+        }
+        self.queue_output(slot, packet);
+        if self.settings.trace {
+            self.trace_packet(slot, Direction::Out, packet);
+        }
+    }
+
+    /// Queues bytes. They count towards the pending limit, so a peer that never reads them becomes a slow consumer.
+    pub(crate) fn queue_output(&mut self, slot: u32, bytes: &[u8]) {
         if let Some(conn) = self.slots.get_mut(slot) {
             conn.out.push(bytes);
             self.output.mark_dirty(conn, slot);
@@ -146,9 +180,6 @@ impl Connections {
             if conn.pending() > pending_max && conn.closing.is_none() {
                 self.output.close_later(slot, CloseReason::SlowConsumerPendingBytes);
             }
-        }
-        if self.settings.trace && self.slots.get(slot).is_some_and(|conn| !conn.kind.is_role_link()) {
-            self.trace_out(slot, bytes);
         }
     }
 

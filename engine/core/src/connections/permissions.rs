@@ -11,9 +11,27 @@ impl Conn {
     pub(crate) fn read_scope(&self) -> ReadScope<'_> {
         self.admission.permissions.as_ref().map_or(ReadScope::ALL, |permissions| permissions.read_scope())
     }
+
+    /// Lets a user with `allow_responses` publish to the reply subject of a message that it has received.
+    #[inline]
+    pub(crate) fn grant_reply(&mut self, reply: &[u8], now_ns: u64) {
+        if let Some(permissions) = self.admission.permissions.as_ref().filter(|_| !reply.is_empty()) {
+            if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(reply)) {
+                self.reply_grants.get_or_insert_default().grant(reply, spec, now_ns as i64);
+            }
+        }
+    }
 }
 
 impl Connections {
+    /// Whether a client may publish to a subject without having received it as a reply subject.
+    pub(crate) fn may_publish(&self, slot: u32, subject: &[u8]) -> bool {
+        self.slots.get(slot).map(|conn| &conn.admission).is_some_and(|admission| {
+            !is_reserved(subject, admission.system)
+                && admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject))
+        })
+    }
+
     /// Checks publish permissions and reserved subjects. On failure, sends `-ERR` and returns false.
     #[inline]
     pub(crate) fn check_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {

@@ -1,8 +1,9 @@
 //! Protocol trace logging. When disabled, it costs one flag check.
 
 use crate::connections::subscriptions::Sub;
-use crate::connections::Connections;
+use crate::connections::{Conn, Connections};
 use crate::monitoring::{Direction, Event};
+use crate::mqtt::codec::encode::describe;
 use crate::protocol::ConnKind;
 use crate::protocol::{client::Frame, server};
 use crate::settings::Settings;
@@ -13,7 +14,21 @@ pub(crate) const TRACE_BYTES_MAX: usize = 32 << 10;
 const BLOCK_END_BYTES: usize = 4;
 const ELLIPSIS: &[u8] = b"...";
 
+impl Conn {
+    /// Returns the trace event for an MQTT packet, of which only the start is needed.
+    #[cold]
+    pub(crate) fn packet_trace(&self, direction: Direction, packet: &[u8]) -> Event {
+        Event::Trace { cid: self.admission.cid, direction, line: traced_line(describe(packet)), body: None }
+    }
+}
+
 impl Connections {
+    pub(crate) fn trace_packet(&mut self, slot: u32, direction: Direction, packet: &[u8]) {
+        if let Some(conn) = self.slots.get(slot) {
+            self.events.push(conn.packet_trace(direction, packet));
+        }
+    }
+
     pub(crate) fn trace_in(&mut self, slot: u32, frame: &Frame<'_>) {
         let Some(line) = format_frame(frame) else { return };
         let body = match frame {

@@ -7,6 +7,7 @@ use crate::collections::hash::Rng;
 use crate::connections::admission::TimeoutOverrides;
 use crate::connections::conn::Conn;
 use crate::connections::Connections;
+use crate::mqtt::endpoint::Phase;
 use crate::protocol::errors::CloseReason;
 use crate::protocol::ConnKind;
 use crate::settings::Settings;
@@ -73,6 +74,18 @@ impl Connections {
         }
     }
 
+    /// Marks an MQTT connection as connected, and starts its keep-alive timer.
+    pub(crate) fn start_keep_alive(&mut self, slot: u32, now_ns: u64) {
+        let Some(conn) = self.slots.get_mut(slot) else { return };
+        let Some(endpoint) = &mut conn.mqtt else { return };
+        endpoint.phase = Phase::Connected;
+        if endpoint.silence_max_ns > 0 {
+            let due_ns = now_ns + endpoint.silence_max_ns;
+            conn.ping_due_ns = due_ns;
+            self.set_timer(slot, due_ns);
+        }
+    }
+
     /// Schedules the connection's timer for `due_ns`, unless it is already due earlier.
     pub(super) fn set_timer(&mut self, slot: u32, due_ns: u64) {
         let Some(conn) = self.slots.get_mut(slot) else { return };
@@ -111,6 +124,12 @@ impl Connections {
 
     fn handle_ping_timer(&mut self, slot: u32, now_ns: u64) -> Option<Timeout> {
         let conn = self.slots.get_mut(slot)?;
+        if let Some(endpoint) = &conn.mqtt {
+            // An MQTT client does the pinging. Its packets are not read while its input is paused.
+            let heard_ns = if conn.paused { now_ns } else { conn.last_in_ns };
+            conn.ping_due_ns = if endpoint.silence_max_ns == 0 { 0 } else { heard_ns + endpoint.silence_max_ns };
+            return (1..=now_ns).contains(&conn.ping_due_ns).then_some(Timeout::StaleConnection);
+        }
         let ping_max = conn.ping_max(&self.settings);
         let interval = conn.admission.ping_interval_ns;
         conn.ping_due_ns = now_ns + interval;
@@ -159,7 +178,7 @@ impl Connections {
         let Some(conn) = self.slots.get_mut(slot) else { return };
         conn.admission.timeouts = timeouts;
         let before = std::mem::replace(&mut conn.admission.ping_interval_ns, ping_interval_ns);
-        if before != ping_interval_ns {
+        if before != ping_interval_ns && conn.mqtt.is_none() {
             let due = now_ns.saturating_add(ping_interval_ns);
             conn.ping_due_ns = match (ping_interval_ns, conn.ping_due_ns) {
                 (0, _) => 0,

@@ -28,8 +28,10 @@ impl Engine {
     ///
     /// Output may borrow large payloads from `buffer`, so the caller must flush with the same buffer.
     pub fn feed(&mut self, slot: u32, buffer: &[u8], base: usize, now_ns: u64) -> FeedResult {
-        if self.conns.get(slot).is_some_and(|conn| conn.kind.is_server()) {
-            return self.feed_server(slot, buffer, base, now_ns);
+        match self.conns.get(slot) {
+            Some(conn) if conn.kind.is_server() => return self.feed_server(slot, buffer, base, now_ns),
+            Some(conn) if conn.mqtt.is_some() => return self.feed_mqtt(slot, buffer, base, now_ns),
+            _ => {}
         }
         let mut at = base;
         let mut need = 1;

@@ -78,7 +78,7 @@ impl Engine {
             // CONNECT determines which side is the hub.
             conn.kind = admission.kind;
         }
-        let is_leaf = conn.kind.is_leaf();
+        let (is_leaf, is_mqtt) = (conn.kind.is_leaf(), conn.mqtt.is_some());
         conn.admission = Admission { cid, ..admission };
         conn.paused = false;
         conn.last_match = Default::default();
@@ -92,6 +92,9 @@ impl Engine {
             self.leafnodes.attach(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, slot);
         }
         self.conns.start_timers(&mut self.rng, slot, now_ns);
+        if is_mqtt {
+            self.request_mqtt_session(slot);
+        }
         self.run_deferred();
         Some(slot)
     }
@@ -106,6 +109,12 @@ impl Engine {
         if conn.kind.is_leaf() {
             // Leafnode permissions are checked per message, so existing interest can stay.
             self.leafnodes.resync(&mut self.conns, &self.accounts, &self.subs, &mut self.rng, slot);
+            return Vec::new();
+        }
+        if conn.mqtt.is_some() {
+            // The session reports its own violations.
+            let now_ns = conn.last_in_ns;
+            self.apply_mqtt_permissions(cid, now_ns);
             return Vec::new();
         }
         let subs: Vec<u32> = conn.subs.values().copied().collect();
@@ -161,6 +170,7 @@ impl Engine {
         if let Some(text) = text {
             self.conns.send_err(slot, text.as_bytes());
         }
+        self.close_mqtt(slot, reason);
         let sub_views = self.subs.sub_views_of(&self.conns, slot, CLOSED_SUBS_MAX);
         self.leafnodes.detach(&self.conns, slot);
         self.jetstream.detach(&mut self.conns, slot);

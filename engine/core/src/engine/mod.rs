@@ -23,6 +23,7 @@ mod leafnodes;
 mod local_interest;
 mod matching;
 mod monitoring;
+mod mqtt;
 mod output;
 mod publish;
 mod remote_interest;
@@ -60,6 +61,7 @@ pub struct Engine {
     jetstream: JetStreamLink,
     /// Role link state, used in a jetstream_node.
     router: RouterLink,
+    mqtt: mqtt::Mqtt,
     batch: BatchPublisher,
     rng: Rng,
     /// Trace of the current message, if it requested one.
@@ -89,6 +91,7 @@ impl Engine {
             services: ServiceRequests::new(seed),
             jetstream: JetStreamLink::default(),
             router: RouterLink::default(),
+            mqtt: mqtt::Mqtt::default(),
             batch: BatchPublisher::default(),
             rng: Rng::new(seed),
             tracing: None,

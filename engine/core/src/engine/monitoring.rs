@@ -14,7 +14,7 @@ const ROLLS: u32 = 100;
 impl Engine {
     /// Returns the engine-wide counters.
     pub fn totals(&self) -> Totals {
-        Totals { subs: self.subs.len() as u64, ..self.conns.totals() }
+        Totals { subs: self.subs.len() as u64, mqtt: self.mqtt.totals(), ..self.conns.totals() }
     }
 
     /// Returns the possible outcomes of a client publish. With `from_route`, the message is neither mapped nor

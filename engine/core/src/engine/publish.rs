@@ -126,6 +126,7 @@ impl Engine {
         self.deliver_to(slot, p, subject, matched, buffer, now_ns);
     }
 
+    /// Delivers a publish and returns the number of receivers. `buffer` is empty unless `p` points into it.
     pub(super) fn deliver_to(
         &mut self,
         slot: u32,
@@ -134,8 +135,8 @@ impl Engine {
         matched: u32,
         buffer: &[u8],
         now_ns: u64,
-    ) {
-        let Some(conn) = self.conns.get(slot) else { return };
+    ) -> u64 {
+        let Some(conn) = self.conns.get(slot) else { return 0 };
         let mut scratch = std::mem::take(&mut self.scratch);
         let tail = match p.tail {
             Some(tail) => tail,
@@ -145,10 +146,11 @@ impl Engine {
                 &scratch
             }
         };
+        let borrowed = p.tail.filter(|tail| tail.len() >= BORROW_MIN && !buffer.is_empty());
         let message = Message {
             sizes: p.sizes,
             tail,
-            borrow_at: p.tail.filter(|t| t.len() >= BORROW_MIN).map(|t| t.as_ptr() as usize - buffer.as_ptr() as usize),
+            borrow_at: borrowed.map(|tail| tail.as_ptr() as usize - buffer.as_ptr() as usize),
             ..Message::from_publish(slot, conn, p, subject, now_ns)
         };
         let (mut delivered, has_services) = self.deliver(&message, matched);
@@ -160,6 +162,7 @@ impl Engine {
         }
         scratch.clear();
         self.scratch = scratch;
+        delivered
     }
 
     /// Delivers a message from a leafnode or role and applies imports to it. Returns the number of receivers.

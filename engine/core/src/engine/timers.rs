@@ -13,6 +13,7 @@ impl Engine {
             self.conns.next_trim_ns(),
             self.jetstream.next_due_ns(),
             self.router.next_due_ns(),
+            self.next_mqtt_due_ns(),
         ]
         .into_iter()
         .flatten()
@@ -37,6 +38,7 @@ impl Engine {
             }
             self.run_deferred();
         }
+        self.run_mqtt(now_ns);
         self.jetstream.expire_probes(now_ns);
         self.check_watches();
         self.jetstream.release_backlogs(&mut self.conns);

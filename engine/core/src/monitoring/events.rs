@@ -6,6 +6,7 @@ use crate::imports::{LatencySample, Outcome};
 use crate::monitoring::message_trace::{TraceOrigin, TraceStep};
 use crate::monitoring::totals::Traffic;
 use crate::monitoring::views::{AcceptInfo, SubView};
+use crate::mqtt::MqttEvent;
 use crate::protocol::errors::CloseReason;
 
 /// The type of a permissions violation.
@@ -180,6 +181,13 @@ pub enum Event {
         /// The responder, if it is a local client.
         responder: Option<Box<Responder>>,
     },
+    /// An MQTT session needs the control plane.
+    Mqtt {
+        /// Client ID of the connection.
+        cid: u64,
+        /// The step.
+        event: Box<MqttEvent>,
+    },
     /// A permissions violation.
     Violation {
         /// Client ID.
@@ -253,6 +261,7 @@ impl Event {
             | Self::Admitted { .. }
             | Self::Accepted { .. }
             | Self::Interest { .. }
+            | Self::Mqtt { .. }
             | Self::Closed { .. } => 0,
         }
     }
@@ -354,7 +363,7 @@ impl EventQueue {
                 self.punts += 1;
                 self.reliable.push_back(event);
             }
-            Event::Admitted { .. } | Event::Interest { .. } => self.reliable.push_back(event),
+            Event::Admitted { .. } | Event::Interest { .. } | Event::Mqtt { .. } => self.reliable.push_back(event),
             _ if self.droppable.len() + self.backlogged >= self.droppable_max
                 || self.droppable_bytes >= self.droppable_bytes_max =>
             {

@@ -1,5 +1,6 @@
 //! Global counters. Only the traffic counters are updated per message.
 
+use crate::mqtt::MqttTotals;
 use crate::protocol::ConnKind;
 
 /// Traffic counters. Byte counts include headers and payload but not control lines.
@@ -78,4 +79,6 @@ pub struct Totals {
     pub flush_stalls: u64,
     /// Frames passed to the control plane for a decision.
     pub punts: u64,
+    /// MQTT counters.
+    pub mqtt: MqttTotals,
 }

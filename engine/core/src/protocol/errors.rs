@@ -199,11 +199,13 @@ pub enum CloseReason {
     ProxyNotTrusted = 36,
     /// `Proxy Required`
     ProxyRequired = 37,
+    /// `MQTT Storage Failure`
+    MqttStorageFailure = 38,
 }
 
 impl CloseReason {
     /// All reasons, ordered by code.
-    pub const ALL: [CloseReason; 37] = [
+    pub const ALL: [CloseReason; 38] = [
         CloseReason::ClientClosed,
         CloseReason::AuthenticationTimeout,
         CloseReason::AuthenticationFailure,
@@ -241,6 +243,7 @@ impl CloseReason {
         CloseReason::Kicked,
         CloseReason::ProxyNotTrusted,
         CloseReason::ProxyRequired,
+        CloseReason::MqttStorageFailure,
     ];
 
     /// Returns the description used in monitoring and WebSocket close frames.
@@ -283,6 +286,7 @@ impl CloseReason {
             CloseReason::Kicked => "Kicked",
             CloseReason::ProxyNotTrusted => "Proxy Not Trusted",
             CloseReason::ProxyRequired => "Proxy Required",
+            CloseReason::MqttStorageFailure => "MQTT Storage Failure",
         }
     }
 
@@ -324,7 +328,8 @@ impl CloseReason {
             | CloseReason::ClusterNamesIdentical
             | CloseReason::Kicked
             | CloseReason::ProxyNotTrusted
-            | CloseReason::ProxyRequired => 1011,
+            | CloseReason::ProxyRequired
+            | CloseReason::MqttStorageFailure => 1011,
             CloseReason::TlsHandshakeFailure => 1015,
         }
     }

@@ -208,7 +208,8 @@ fn batch_budget(
     for target in &matched.plain {
         let (conn, sub) = (conns.get(target.conn)?, subs.get(target.sub)?);
         let receives = target.conn != slot || publisher.admission.options.echo;
-        if conn.kind != ConnKind::Client || conn.closing.is_some() || !receives || sub.filtered || sub.max != 0 {
+        let is_nats_client = conn.kind == ConnKind::Client && conn.mqtt.is_none();
+        if !is_nats_client || conn.closing.is_some() || !receives || sub.filtered || sub.max != 0 {
             return None;
         }
         budget.bytes = budget.bytes.min(flush_threshold.checked_sub(conn.pending())?);

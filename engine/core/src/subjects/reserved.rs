@@ -12,6 +12,9 @@ pub const NODE_PREFIX: &[u8] = b"$NF.NODE.";
 pub const THROTTLE_QUEUE: &[u8] = b"$NF.THROTTLE";
 /// Ack payload with which a router returns a delivery that its subscriber may not read.
 pub const WITHHELD: &[u8] = b"-WITHHELD";
+/// Ack payload that has a consumer deliver all its pending messages again, in order. The confirmation has the last
+/// consumer sequence before them.
+pub const REQUEUE: &[u8] = b"-REQUEUE";
 
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";

@@ -231,6 +231,9 @@ impl EventLoop {
         }
         self.expire_held();
         self.engine.tick(self.now_ns);
+        for cid in self.engine.take_resumed() {
+            self.resume_cid(cid);
+        }
     }
 
     fn set_timer(&mut self, slot: u32, after_ns: u64) {

@@ -2,6 +2,8 @@
 
 use std::io::Write;
 
+use natsfleet_core::subjects::reserved::REQUEUE;
+
 use crate::encoding::times::parse_duration;
 
 /// The delivery that an ack subject identifies.
@@ -41,6 +43,8 @@ pub(super) enum AckKind<'a> {
     Next(&'a [u8]),
     /// `+TERM`, with an optional reason.
     Term(&'a [u8]),
+    /// `-REQUEUE`: redelivers all pending messages.
+    Requeue,
     /// Any other payload.
     Unknown,
 }
@@ -50,6 +54,7 @@ impl<'a> AckKind<'a> {
         match payload {
             b"" | b"+ACK" | b"+OK" => Self::Ack,
             b"+WPI" => Self::InProgress,
+            REQUEUE => Self::Requeue,
             _ => {
                 if let Some(delay) = payload.strip_prefix(b"-NAK") {
                     return Self::Nak(parse_nak_delay(delay.trim_ascii()));
@@ -147,6 +152,7 @@ mod tests {
             ("+NXT", AckKind::Next(b"")),
             ("+NXT 5", AckKind::Next(b"5")),
             ("+TERM because", AckKind::Term(b"because")),
+            ("-REQUEUE", AckKind::Requeue),
             ("hello", AckKind::Unknown),
         ] {
             assert_eq!(AckKind::parse(payload.as_bytes()), want, "{payload}");

@@ -172,7 +172,19 @@ impl Consumer {
             }
             AckKind::Nak(delay_ns) => self.handle_nak(ack, delay_ns, message.reply, ctx),
             AckKind::InProgress => self.restart_timer(ack.seq, 0, message.reply, ctx),
+            AckKind::Requeue => self.handle_requeue(message.reply, ctx),
             AckKind::Unknown => confirm_ack(message.reply, ctx),
+        }
+    }
+
+    /// Queues all pending messages for redelivery in stream order, for an MQTT session that may have missed some.
+    fn handle_requeue<B: BlockStorage>(&mut self, reply: &[u8], ctx: &mut ConsumerContext<'_, B>) {
+        let pending: Vec<u64> = self.position.pending.iter().map(|entry| entry.seq).collect();
+        pending.into_iter().for_each(|seq| self.queue_redelivery(seq));
+        self.leader.redeliveries.make_contiguous().sort_unstable();
+        if !reply.is_empty() {
+            let last = self.position.delivered.consumer.to_string();
+            ctx.out.send(Address { account: ctx.setup.account, watch: 0 }, reply, b"", b"", last.as_bytes());
         }
     }
 

@@ -2,6 +2,7 @@
 //! tail taken directly from the input.
 
 mod annotated;
+mod mqtt;
 mod remote;
 mod restricted;
 
@@ -16,7 +17,7 @@ use crate::imports::headers_for_stream;
 use crate::monitoring::{Direction, Event, EventQueue};
 use crate::protocol::errors::CloseReason;
 use crate::protocol::requester_header::without_requester;
-use crate::protocol::{lists_queue, ConnKind, Message, ReplyMap};
+use crate::protocol::{lists_queue, ConnKind, Message};
 use crate::role_link::api_gate::REQUEST_TAG;
 use crate::role_link::stream_input::Record;
 use crate::role_link::{JetStreamLink, RouterLink};
@@ -168,6 +169,9 @@ impl<'a> Dispatcher<'a> {
             let reason = if conn.closing.is_some() { annotated::CLIENT_CLOSED } else { annotated::NO_ECHO };
             return self.skip(message, matched, target, reason);
         }
+        if conn.mqtt.is_some() {
+            return self.deliver_mqtt(message, matched, target);
+        }
         let Some((sub, exhausted)) = self.subs.for_delivery(target.sub) else { return false };
         if sub.filtered && is_denied(conn, sub, delivered_subject(matched, target, sub)) {
             return self.skip(message, matched, target, annotated::SUBSCRIPTION_DENIES);
@@ -212,10 +216,7 @@ impl<'a> Dispatcher<'a> {
         {
             return false;
         }
-        if !message.gateway_reply.is_empty() {
-            let reply_map = conn.gateway_replies.get_or_insert_with(|| Box::new(ReplyMap::new(message.from_cid)));
-            reply_map.insert(message.reply, message.gateway_reply, message.now_ns);
-        }
+        conn.remember_gateway_reply(message);
         self.output.ensure_buffer(&mut conn.out);
         let unwrapped = delivery.as_ref().map(|delivery| delivery.message(message));
         let message = unwrapped.as_ref().unwrap_or(message);
@@ -255,30 +256,12 @@ impl<'a> Dispatcher<'a> {
             self.outcome.out_msgs += 1;
             self.outcome.out_bytes += body_bytes as u64;
         }
-        if let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| !message.reply.is_empty()) {
-            if let Some(spec) = permissions.responses().filter(|_| !permissions.can_publish(message.reply)) {
-                conn.reply_grants.get_or_insert_default().grant(message.reply, spec, message.now_ns as i64);
-            }
-        }
+        conn.grant_reply(message.reply, message.now_ns);
         self.output.mark_dirty(conn, target.conn);
         if self.settings.trace {
             self.events.push(trace_delivery(self.settings, message, conn, prefix));
         }
-        let pending_max = self.settings.pending_max;
-        let pending = conn.pending();
-        if pending > YIELD_BYTES.min(pending_max / 2) {
-            // Count only new output, so that one subscriber's backlog does not force extra flushes for all others.
-            let old = conn.backlog_pending + conn.in_flight;
-            self.output.flush_if(pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2));
-            if conn.kind == ConnKind::Link && pending <= LINK_PENDING_MAX {
-                return true;
-            }
-            if pending > pending_max {
-                self.output.close_later(target.conn, CloseReason::SlowConsumerPendingBytes);
-            } else if is_nearly_full(pending, pending_max) {
-                self.output.stall_if(!self.settings.no_stall);
-            }
-        }
+        apply_backlog_limits(self.output, self.settings, conn, target.conn);
         true
     }
 
@@ -433,6 +416,26 @@ pub(crate) struct FanOut {
 fn parse_tag(sid: &[u8]) -> u64 {
     let digits = sid.iter().take_while(|byte| byte.is_ascii_digit());
     digits.fold(0, |tag: u64, digit| tag.wrapping_mul(10).wrapping_add(u64::from(digit - b'0')))
+}
+
+/// Flushes, stalls the publisher or closes a receiver, according to the receiver's pending output.
+#[inline]
+fn apply_backlog_limits(output: &mut Output, settings: &Settings, conn: &Conn, slot: u32) {
+    let (pending, pending_max) = (conn.pending(), settings.pending_max);
+    if pending <= YIELD_BYTES.min(pending_max / 2) {
+        return;
+    }
+    // Count only new output, so that one subscriber's backlog does not force extra flushes for all others.
+    let old = conn.backlog_pending + conn.in_flight;
+    output.flush_if(pending - old.min(pending) > YIELD_BYTES.min(pending_max / 2));
+    if conn.kind == ConnKind::Link && pending <= LINK_PENDING_MAX {
+        return;
+    }
+    if pending > pending_max {
+        output.close_later(slot, CloseReason::SlowConsumerPendingBytes);
+    } else if is_nearly_full(pending, pending_max) {
+        output.stall_if(!settings.no_stall);
+    }
 }
 
 /// Returns true if a receiver's pending output is high enough to stall publishers.

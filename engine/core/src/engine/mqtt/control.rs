@@ -1,0 +1,129 @@
+//! The control plane's commands for MQTT.
+
+use std::sync::Arc;
+
+use super::connect::decode_will;
+use super::publish::check_message;
+use super::{Entry, Store};
+use crate::connections::Admission;
+use crate::engine::Engine;
+use crate::monitoring::Event;
+use crate::mqtt::endpoint::Sid;
+use crate::mqtt::session::{Failure, Parts, Session};
+use crate::mqtt::{Grant, MqttSettings, StoreSettings};
+use crate::protocol::{ConnKind, ConnectOptions};
+use crate::subjects::subject;
+
+const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
+
+impl Engine {
+    /// Replaces the MQTT options.
+    pub fn configure_mqtt(&mut self, settings: MqttSettings) {
+        self.mqtt.settings = Arc::new(settings);
+    }
+
+    /// Tells the engine the wall-clock time, which message expiry needs.
+    pub fn set_wall_clock(&mut self, wall_ms: u64, now_ns: u64) {
+        self.mqtt.epoch_ms = wall_ms.saturating_sub(now_ns / 1_000_000);
+    }
+
+    /// Connects an account to its MQTT streams, or changes where they are. Its sessions need this first.
+    pub fn open_mqtt_store(&mut self, account: u32, settings: StoreSettings) {
+        let inbox = format!("$MQTT.inbox.{}.", self.mqtt.settings.router_id).into_bytes();
+        let slot = self.mqtt.stores.get(&account).map(|store| store.slot).unwrap_or_else(|| {
+            let options =
+                ConnectOptions { verbose: false, pedantic: false, echo: true, headers: true, no_responders: false };
+            let admission = Admission { account, options, kind: ConnKind::Link, mqtt: true, ..Admission::default() };
+            let slot = self.conns.insert_pseudo(admission);
+            self.add_sub(slot, &[&inbox, &b"*.*"[..]].concat(), None, &Sid::Store.encode());
+            slot
+        });
+        self.mqtt.stores.insert(account, Arc::new(Store { slot, inbox: inbox.into(), settings }));
+    }
+
+    /// Subscribes an open store for the control plane. Messages arrive as events that carry `tag`.
+    pub fn subscribe_mqtt_store(&mut self, account: u32, subject: &[u8], tag: u64) {
+        let (slot, sid) = (self.mqtt.stores.get(&account).map(|store| store.slot), Sid::Control(tag).encode());
+        let is_new = |&slot: &u32| self.conns.get(slot).is_some_and(|conn| !conn.subs.contains_key(&*sid));
+        if let Some(slot) = slot.filter(is_new).filter(|_| subject::is_valid(subject)) {
+            self.add_sub(slot, subject, None, &sid);
+        }
+    }
+
+    /// Publishes `[subject, reply, headers, payload]` from an open store for the control plane. A request without a
+    /// receiver gets a 503 status with `tag`.
+    pub fn publish_mqtt_store(
+        &mut self,
+        account: u32,
+        [subject, reply, headers, payload]: [&[u8]; 4],
+        tag: u64,
+        now_ns: u64,
+    ) {
+        let Some(slot) = self.mqtt.stores.get(&account).map(|store| store.slot) else { return };
+        let is_received = subject::has_no_empty_token(subject)
+            && self.publish_from_store(slot, Parts { subject, headers, payload }, reply, now_ns) > 0;
+        if !is_received && !reply.is_empty() {
+            let (subject, header_bytes, body) = (reply.into(), NO_RESPONDERS.len(), NO_RESPONDERS.into());
+            self.conns.emit(Event::Deliver {
+                tag,
+                account,
+                from: 0,
+                subject,
+                reply: Box::default(),
+                header_bytes,
+                body,
+            });
+        }
+        self.run_deferred();
+    }
+
+    /// Completes a `Subscribe` event with an entry for each of its filters, or an `Unsubscribe` event with none.
+    pub fn apply_mqtt_change(&mut self, cid: u64, grants: &[Option<Grant>], now_ns: u64) {
+        self.with_session(cid, now_ns, |session, host| {
+            session.apply_change(host, grants);
+            Ok(())
+        });
+    }
+
+    /// Publishes the will of a `Requested` event. `Ended` reports the outcome under `cid`, which must be unused. Calls
+    /// with the same `id` store a QoS 2 will once.
+    pub fn publish_mqtt_will(&mut self, cid: u64, account: u32, id: u64, will: &[u8], now_ns: u64) {
+        let mut subject = Vec::new();
+        let checked = decode_will(will).and_then(|will| {
+            Some((will, check_message(&will, &MqttSettings::default(), self.conns.settings(), &mut subject).ok()?))
+        });
+        let mapped = checked.as_ref().and_then(|_| self.accounts.map_subject(&mut self.rng, account, subject));
+        let message = checked.map(|(will, reply)| {
+            (will.qos, mapped.map(|subject| self.will_message(&will, &subject, &reply, now_ns)).ok_or(0))
+        });
+        self.mqtt.sessions.insert(cid, Box::new(Entry { session: Session::for_will(id), account, ..Entry::default() }));
+        self.with_session(cid, now_ns, |session, _| {
+            let (qos, message) = message.ok_or_else(|| Failure("the stored will is invalid".into()))?;
+            session.publish(qos, 1, message);
+            Ok(())
+        });
+    }
+
+    /// Has an account's sessions repeat what a change of stream leader may have lost.
+    pub fn resynchronize_mqtt(&mut self, account: u32, now_ns: u64) {
+        let is_affected = |entry: &Entry| entry.account == account && entry.handshake.is_none();
+        let cids: Vec<u64> =
+            self.mqtt.sessions.iter().filter(|(_, entry)| is_affected(entry)).map(|(&cid, _)| cid).collect();
+        for cid in cids {
+            self.with_session(cid, now_ns, |session, host| {
+                session.resynchronize(host);
+                Ok(())
+            });
+        }
+    }
+
+    /// Applies a connection's new permissions to its subscriptions.
+    pub(in crate::engine) fn apply_mqtt_permissions(&mut self, cid: u64, now_ns: u64) {
+        if self.mqtt.sessions.get(&cid).is_some_and(|entry| entry.handshake.is_none()) {
+            self.with_session(cid, now_ns, |session, host| {
+                session.apply_permissions(host);
+                Ok(())
+            });
+        }
+    }
+}

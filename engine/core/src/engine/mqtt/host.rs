@@ -1,0 +1,177 @@
+//! The engine as seen by one session.
+
+use std::sync::Arc;
+
+use super::{Entry, Store};
+use crate::connections::Conn;
+use crate::engine::Engine;
+use crate::monitoring::Event;
+use crate::mqtt::endpoint::{Endpoint, Format, Receiver, Sid};
+use crate::mqtt::session::{push_number, Host, Parts, Token};
+use crate::mqtt::topic::push_subject;
+use crate::mqtt::{MqttEvent, MqttSettings, StoreSettings};
+
+/// Upper limit of [`Host::backlog_bytes_max`].
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
+pub(super) struct SessionHost<'a> {
+    engine: &'a mut Engine,
+    store: Arc<Store>,
+    cid: u64,
+    slot: Option<u32>,
+    format: Format,
+    now_ns: u64,
+    due_ns: Option<u64>,
+}
+
+impl<'a> SessionHost<'a> {
+    /// `None` if the control plane has not opened the account's store.
+    pub fn new(engine: &'a mut Engine, cid: u64, entry: &Entry, now_ns: u64) -> Option<Self> {
+        let store = Arc::clone(engine.mqtt.stores.get(&entry.account)?);
+        Some(Self { engine, store, cid, slot: entry.slot, format: entry.format, now_ns, due_ns: None })
+    }
+
+    /// The earliest time that the session asked to be advanced at.
+    pub fn due_ns(&self) -> Option<u64> {
+        self.due_ns
+    }
+
+    fn conn(&self) -> Option<&Conn> {
+        self.engine.conns.get(self.slot?)
+    }
+
+    fn endpoint(&mut self) -> Option<&mut Endpoint> {
+        self.engine.conns.get_mut(self.slot?)?.mqtt.as_deref_mut()
+    }
+}
+
+impl Host for SessionHost<'_> {
+    fn now_ns(&self) -> u64 {
+        self.now_ns
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.engine.mqtt.epoch_ms + self.now_ns / 1_000_000
+    }
+
+    fn settings(&self) -> &MqttSettings {
+        &self.engine.mqtt.settings
+    }
+
+    fn store(&self) -> &StoreSettings {
+        &self.store.settings
+    }
+
+    fn format(&self) -> Format {
+        self.format
+    }
+
+    fn wake_at(&mut self, due_ns: u64) {
+        self.due_ns = Some(self.due_ns.map_or(due_ns, |earlier| earlier.min(due_ns)));
+    }
+
+    fn emit(&mut self, event: MqttEvent) {
+        self.engine.conns.emit(Event::Mqtt { cid: self.cid, event: Box::new(event) });
+    }
+
+    fn report_drop(&mut self, what: &str) {
+        self.engine.conns.report_drop(self.slot.unwrap_or(self.store.slot), what, self.now_ns);
+    }
+
+    fn count_store_failure(&mut self) {
+        self.engine.mqtt.totals.store_failures += 1;
+    }
+
+    fn send(&mut self, packet: &[u8]) {
+        self.slot.into_iter().for_each(|slot| self.engine.conns.send_packet(slot, packet));
+    }
+
+    fn send_message(&mut self, packet: &[u8], payload_bytes: usize) {
+        let Some(conn) = self.slot.and_then(|slot| self.engine.conns.get_mut(slot)) else { return };
+        let account = self.engine.accounts.get_mut(conn.admission.account);
+        for traffic in std::iter::once(&mut conn.traffic).chain(account.map(|account| &mut account.traffic)) {
+            traffic.out_msgs += 1;
+            traffic.out_bytes += payload_bytes as u64;
+        }
+        self.engine.conns.count_sent(1, payload_bytes as u64);
+        self.send(packet);
+    }
+
+    fn backlog_bytes_max(&self) -> usize {
+        BACKLOG_BYTES_MAX.min(self.engine.conns.settings().pending_max / 4).max(2)
+    }
+
+    fn is_congested(&self) -> bool {
+        self.conn().is_some_and(|conn| conn.pending() >= self.backlog_bytes_max())
+    }
+
+    fn hold_live(&mut self, hold: bool) {
+        let Some(endpoint) = self.endpoint() else { return };
+        if hold {
+            endpoint.held.get_or_insert_default();
+        } else if let Some((held, slot)) = endpoint.held.take().filter(|held| !held.is_empty()).zip(self.slot) {
+            self.engine.conns.queue_output(slot, &held);
+        }
+    }
+
+    fn request(&mut self, message: Parts<'_>, token: Option<Token>) -> bool {
+        let mut reply = Vec::new();
+        if let Some(token) = token {
+            reply.reserve(self.store.inbox.len() + 32);
+            reply.extend_from_slice(&self.store.inbox);
+            push_number(&mut reply, self.cid);
+            reply.push(b'.');
+            token.push(&mut reply);
+        }
+        self.engine.publish_from_store(self.store.slot, message, &reply, self.now_ns) > 0
+    }
+
+    fn publish(&mut self, message: Parts<'_>, reply: &[u8]) {
+        self.engine.publish_parts(self.slot.unwrap_or(self.store.slot), message, reply, self.now_ns);
+    }
+
+    fn subscribe(&mut self, sid: Sid, subject: &[u8], queue: Option<&[u8]>) {
+        let sid = sid.encode();
+        let Some((slot, conn)) = self.slot.zip(self.conn()) else { return };
+        match conn.subs.get(&*sid).copied() {
+            None => self.engine.add_sub(slot, subject, queue, &sid),
+            Some(known) => {
+                let filtered = conn.admission.permissions.as_ref().is_some_and(|p| p.delivery_filter_needed(subject));
+                self.engine.subs.get_mut(known).into_iter().for_each(|sub| sub.filtered = filtered);
+            }
+        }
+    }
+
+    fn unsubscribe(&mut self, sid: Sid) {
+        if let Some(sub) = self.conn().and_then(|conn| conn.subs.get(&*sid.encode()).copied()) {
+            self.engine.remove_sub(sub);
+        }
+    }
+
+    fn set_receiver(&mut self, number: u32, receiver: Option<Receiver>) {
+        let Some(endpoint) = self.endpoint() else { return };
+        match receiver {
+            Some(receiver) => endpoint.receivers.insert(number, receiver),
+            None => endpoint.receivers.remove(&number),
+        };
+    }
+
+    fn may_subscribe(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
+        let permissions = self.conn().and_then(|conn| conn.admission.permissions.as_ref());
+        permissions.is_none_or(|permissions| permissions.can_subscribe(subject, queue))
+    }
+
+    fn report_violation(&mut self, subject: &[u8], queue: Option<&[u8]>) {
+        if let Some(slot) = self.slot {
+            self.engine.conns.reject_subscription(slot, (subject, queue, subject), b"");
+        }
+    }
+
+    fn grant_response(&mut self, topic: &[u8]) {
+        let mut subject = Vec::new();
+        let conn = self.slot.and_then(|slot| self.engine.conns.get_mut(slot));
+        if let Some(conn) = conn.filter(|_| push_subject(topic, &mut subject).is_ok()) {
+            conn.grant_reply(&subject, self.now_ns);
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Turns a PUBLISH into NATS messages.
+
+use crate::connections::is_reserved_reply;
+use crate::engine::Engine;
+use crate::mqtt::codec::properties::{CORRELATION_DATA, RESPONSE_TOPIC, TOPIC_ALIAS};
+use crate::mqtt::codec::{reason, PacketError, Publish, Version};
+use crate::mqtt::headers::{Block, PLAIN};
+use crate::mqtt::session::{push_number, Message, Parts};
+use crate::mqtt::topic::push_subject;
+use crate::mqtt::MqttSettings;
+use crate::protocol::client;
+use crate::settings::Settings;
+use crate::subjects::reserved::is_api;
+
+/// The frame buffer is shrunk to this capacity after a large message.
+const FRAME_RETAINED_BYTES: usize = 256 << 10;
+
+pub(super) fn too_large() -> PacketError {
+    PacketError { code: reason::PACKET_TOO_LARGE, text: "the message and its headers exceed max_payload" }
+}
+
+/// Validates a message. Appends its subject to `subject`, and returns that of its response topic.
+#[inline]
+pub(super) fn check_message(
+    publish: &Publish<'_>,
+    mqtt: &MqttSettings,
+    settings: &Settings,
+    subject: &mut Vec<u8>,
+) -> Result<Vec<u8>, PacketError> {
+    if publish.qos == 2 && mqtt.reject_qos2_publish {
+        return Err(PacketError { code: reason::QOS_NOT_SUPPORTED, text: "QoS 2 is disabled" });
+    }
+    let invalid = |text| PacketError { code: reason::TOPIC_NAME_INVALID, text };
+    push_subject(publish.topic, subject).map_err(invalid)?;
+    let mut reply = Vec::new();
+    if let Some(topic) =
+        Some(publish.properties).filter(|list| !list.is_empty()).and_then(|list| list.bytes(RESPONSE_TOPIC))
+    {
+        if push_subject(topic, &mut reply).is_err() || is_reserved_reply(&reply) {
+            return Err(PacketError::protocol("the response topic is invalid"));
+        }
+    }
+    match subject.len() + reply.len() <= settings.control_line_max {
+        true => Ok(reply),
+        false => Err(invalid("the topic exceeds max_control_line")),
+    }
+}
+
+impl Engine {
+    #[inline]
+    pub(super) fn handle_mqtt_publish(
+        &mut self,
+        slot: u32,
+        cid: u64,
+        publish: &Publish<'_>,
+        now_ns: u64,
+    ) -> Result<(), PacketError> {
+        let alias = Some(publish.properties).filter(|list| !list.is_empty()).and_then(|list| list.number(TOPIC_ALIAS));
+        let endpoint = alias.and_then(|_| self.conns.get_mut(slot)?.mqtt.as_mut());
+        let topic =
+            alias.zip(endpoint).map(|(alias, endpoint)| endpoint.resolve_alias(alias, publish.topic)).transpose()?;
+        let publish = &Publish { topic: topic.as_deref().unwrap_or(publish.topic), ..*publish };
+        let mut subject = std::mem::take(&mut self.mqtt.subject);
+        subject.clear();
+        let reply = check_message(publish, &self.mqtt.settings, self.conns.settings(), &mut subject)?;
+        let Some(conn) = self.conns.get(slot) else { return Ok(()) };
+        if let Some(count) = self.mqtt.totals.received.get_mut(usize::from(publish.qos)) {
+            *count += 1;
+        }
+        let is_queued =
+            publish.qos > 0 || publish.retain || conn.mqtt.as_ref().is_some_and(|endpoint| endpoint.has_unpublished);
+        let outcome = match is_queued {
+            true => self.queue_mqtt_publish(slot, cid, publish, (subject.clone(), reply), now_ns),
+            false if publish.properties.is_empty() => self.publish_live(
+                slot,
+                Parts { subject: &subject, headers: PLAIN, payload: publish.payload },
+                b"",
+                now_ns,
+            ),
+            false => {
+                let (headers, reply) = self.live_headers(cid, publish, &subject, reply, now_ns);
+                self.publish_live(
+                    slot,
+                    Parts { subject: &subject, headers: &headers, payload: publish.payload },
+                    &reply,
+                    now_ns,
+                )
+            }
+        };
+        self.mqtt.subject = subject;
+        outcome
+    }
+
+    /// Publishes a QoS 0 message as a NATS client would.
+    #[inline]
+    fn publish_live(&mut self, slot: u32, message: Parts<'_>, reply: &[u8], now_ns: u64) -> Result<(), PacketError> {
+        let bytes = (message.headers.len() + message.payload.len()) as u64;
+        if self.conns.get(slot).is_some_and(|conn| bytes > conn.admission.payload_max) {
+            return Err(too_large());
+        }
+        self.with_frame(message, reply, |engine, frame| engine.publish(slot, frame, &[], now_ns));
+        Ok(())
+    }
+
+    /// Returns the headers and the reply subject of the live copy. `response` is the subject of the response topic.
+    fn live_headers(
+        &mut self,
+        cid: u64,
+        publish: &Publish<'_>,
+        subject: &[u8],
+        response: Vec<u8>,
+        now_ns: u64,
+    ) -> (Vec<u8>, Vec<u8>) {
+        let (mut block, mut reply) = (Block::live(publish, subject), None);
+        if let Some((topic, correlation)) =
+            publish.properties.bytes(RESPONSE_TOPIC).zip(publish.properties.bytes(CORRELATION_DATA))
+        {
+            let inbox = format!("_INBOX.{}-{cid}.", self.mqtt.settings.router_id);
+            self.with_session(cid, now_ns, |session, host| {
+                reply = session.reply_subject(host, inbox.as_bytes(), &response, correlation);
+                Ok(())
+            });
+            if reply.is_some() {
+                block.response_topic(topic);
+            }
+        }
+        (block.finish(), reply.unwrap_or(response))
+    }
+
+    /// Maps and checks a message that must wait for JetStream, and passes it to the session.
+    fn queue_mqtt_publish(
+        &mut self,
+        slot: u32,
+        cid: u64,
+        publish: &Publish<'_>,
+        (subject, response): (Vec<u8>, Vec<u8>),
+        now_ns: u64,
+    ) -> Result<(), PacketError> {
+        let Some(conn) = self.conns.get_mut(slot) else { return Ok(()) };
+        let (account, payload_max, version) = (conn.admission.account, conn.admission.payload_max, conn.mqtt_version());
+        let bytes = publish.payload.len() as u64;
+        for traffic in
+            std::iter::once(&mut conn.traffic).chain(self.accounts.get_mut(account).map(|account| &mut account.traffic))
+        {
+            traffic.in_msgs += 1;
+            traffic.in_bytes += bytes;
+        }
+        self.conns.count_received(1, bytes);
+        let message = match self.accounts.map_subject(&mut self.rng, account, subject) {
+            None => Err(reason::SUCCESS),
+            Some(subject) if !self.conns.check_publish(slot, &subject, now_ns) => Err(reason::NOT_AUTHORIZED),
+            Some(subject) => {
+                let (headers, reply) = self.live_headers(cid, publish, &subject, response, now_ns);
+                let session = self
+                    .mqtt
+                    .sessions
+                    .get(&cid)
+                    .filter(|_| version == Some(Version::V5))
+                    .map(|entry| entry.session.id());
+                let live = Parts { subject: &subject, headers: &headers, payload: publish.payload };
+                Ok(Message::new(publish, live, &reply, session, self.mqtt.epoch_ms + now_ns / 1_000_000))
+            }
+        };
+        if message.as_ref().is_ok_and(|message| message.bytes() as u64 > payload_max) {
+            return Err(too_large());
+        }
+        self.with_session(cid, now_ns, |session, _| {
+            session.publish(publish.qos, publish.id, message);
+            Ok(())
+        });
+        Ok(())
+    }
+
+    pub(super) fn will_message(&self, will: &Publish<'_>, subject: &[u8], reply: &[u8], now_ns: u64) -> Message {
+        let live = Parts { subject, headers: &Block::live(will, subject).finish(), payload: will.payload };
+        Message::new(will, live, reply, None, self.mqtt.epoch_ms + now_ns / 1_000_000)
+    }
+
+    /// Publishes from an account's store connection. Only API requests are mapped, for the sake of domains.
+    pub(super) fn publish_from_store(&mut self, slot: u32, message: Parts<'_>, reply: &[u8], now_ns: u64) -> u64 {
+        let account = self.conns.get(slot).filter(|_| is_api(message.subject)).map(|conn| conn.admission.account);
+        let mapped =
+            account.and_then(|account| self.accounts.map_subject(&mut self.rng, account, message.subject.to_vec()));
+        self.publish_parts(
+            slot,
+            Parts { subject: mapped.as_deref().unwrap_or(message.subject), ..message },
+            reply,
+            now_ns,
+        )
+    }
+
+    /// Delivers a message without mappings or permission checks. Returns the number of receivers.
+    pub(super) fn publish_parts(&mut self, slot: u32, message: Parts<'_>, reply: &[u8], now_ns: u64) -> u64 {
+        let Some(conn) = self.conns.get(slot) else { return 0 };
+        let account = conn.admission.account;
+        let across_gateway = conn.gateway_replies.as_ref().and_then(|replies| replies.find(message.subject, now_ns));
+        let across_gateway = across_gateway.map(<[u8]>::to_vec);
+        let subject = across_gateway.as_deref().unwrap_or(message.subject);
+        self.with_frame(message, reply, |engine, frame| {
+            if engine.services.is_reply(account, subject) {
+                engine.publish_service_response(slot, frame, subject, now_ns);
+                return 1;
+            }
+            let matched = engine.match_subject(account, subject);
+            engine.deliver_to(slot, frame, subject, matched, &[], now_ns)
+        })
+    }
+
+    /// Calls `publish` with a message in the form that the NATS parser produces.
+    #[inline]
+    fn with_frame<T>(
+        &mut self,
+        message: Parts<'_>,
+        reply: &[u8],
+        publish: impl FnOnce(&mut Self, &client::Publish<'_>) -> T,
+    ) -> T {
+        let mut frame = std::mem::take(&mut self.mqtt.frame);
+        frame.clear();
+        if !reply.is_empty() {
+            frame.extend_from_slice(reply);
+            frame.push(b' ');
+        }
+        let (sizes_at, header_bytes) = (frame.len(), Some(message.headers.len()).filter(|&bytes| bytes > 0));
+        if let Some(bytes) = header_bytes {
+            push_number(&mut frame, bytes as u64);
+            frame.push(b' ');
+        }
+        push_number(&mut frame, (message.headers.len() + message.payload.len()) as u64);
+        let sizes_end = frame.len();
+        for part in [b"\r\n", message.headers, message.payload, b"\r\n"] {
+            frame.extend_from_slice(part);
+        }
+        let sizes = frame.get(sizes_at..sizes_end).unwrap_or(&[]);
+        let body = frame.get(sizes_end + 2..frame.len() - 2).unwrap_or(&[]);
+        let result = publish(
+            self,
+            &client::Publish { subject: message.subject, reply, header_bytes, sizes, body, tail: Some(&frame) },
+        );
+        frame.shrink_to(FRAME_RETAINED_BYTES);
+        self.mqtt.frame = frame;
+        result
+    }
+}

@@ -1,0 +1,69 @@
+//! What the engine tells the control plane about MQTT.
+
+/// An authenticated client's request for a session.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SessionRequest {
+    /// The client ID, which the server may have assigned.
+    pub client_id: String,
+    /// Discard any stored session.
+    pub clean_start: bool,
+    /// Seconds that the session outlives the connection; `u32::MAX` is forever.
+    pub expiry_s: u32,
+    /// The will as an MQTT 5 PUBLISH packet, or empty.
+    pub will: Vec<u8>,
+    /// Seconds between the end of the connection and the will.
+    pub will_delay_s: u32,
+}
+
+/// A valid and permitted filter of a SUBSCRIBE packet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestedSubscription {
+    /// The topic filter.
+    pub filter: String,
+    /// The options byte, with the granted QoS.
+    pub options: u8,
+    /// The subscription identifier; 0 if there is none.
+    pub identifier: u32,
+    /// The subjects that it matches.
+    pub subjects: Vec<String>,
+    /// It is a shared subscription.
+    pub is_shared: bool,
+}
+
+/// A step of a session that needs the control plane. Input is paused until it responds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MqttEvent {
+    /// The client was authenticated. `Ended` always follows.
+    Requested {
+        /// Account ID.
+        account: u32,
+        /// The request.
+        request: SessionRequest,
+    },
+    /// The client sent SUBSCRIBE.
+    Subscribe(Vec<RequestedSubscription>),
+    /// The client sent UNSUBSCRIBE with these filters.
+    Unsubscribe(Vec<String>),
+    /// The connection is closed, and its last writes to JetStream have ended.
+    Ended {
+        /// The will is due, after its delay.
+        publishes_will: bool,
+        /// A new session expiry interval from DISCONNECT.
+        expiry_s: Option<u32>,
+        /// Why a request to JetStream failed, or empty.
+        failure: String,
+    },
+}
+
+/// MQTT counters.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct MqttTotals {
+    /// Current connections that have a session.
+    pub conns: u64,
+    /// PUBLISH packets received, by QoS.
+    pub received: [u64; 3],
+    /// Messages that JetStream rejected, and sessions that ended because it failed.
+    pub store_failures: u64,
+    /// Connections closed for an invalid packet.
+    pub protocol_errors: u64,
+}

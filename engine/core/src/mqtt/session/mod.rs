@@ -1,0 +1,296 @@
+//! The per-message state of an MQTT session while it has a connection, and until its last writes have ended.
+//!
+//! Inputs only change state. [`Session::advance`] then sends whatever has become possible, so that the inputs of one
+//! read share their requests.
+
+mod changes;
+mod host;
+mod inbound;
+mod outbound;
+mod record;
+mod responses;
+mod retained;
+mod store;
+mod subscriptions;
+
+use self::changes::Change;
+pub(crate) use self::changes::SubscriptionLimits;
+pub(crate) use self::host::{Host, Parts};
+use self::inbound::Inbound;
+pub(crate) use self::inbound::{Message, WAITING_MAX};
+use self::outbound::{Outbound, Prepared};
+use self::record::{read_state, Record};
+use self::responses::{Request, Requests};
+use self::retained::RetainedReads;
+pub(crate) use self::store::{push_number, Failure, Token};
+use self::store::{PubAck, MESSAGES_PREFIX};
+use self::subscriptions::{Delivery, Subscriptions, Verdict};
+use crate::mqtt::codec::{AckKind, PacketError, Subscribe, SubscriptionOptions};
+use crate::mqtt::endpoint::{Arrival, Outgoing, Receiver, Sid};
+use crate::mqtt::headers::{parse_number, Block, Summary};
+use crate::mqtt::topic::Filter;
+use crate::mqtt::{Grant, SessionStart};
+
+/// The in-flight record needs less than this for each message to the client.
+const RECORD_BYTES_PER_MESSAGE: usize = 64;
+
+/// One session.
+#[derive(Default)]
+pub(crate) struct Session {
+    id: u64,
+    record_bytes_max: usize,
+    record: Record,
+    inbound: Inbound,
+    outbound: Outbound,
+    subscriptions: Subscriptions,
+    retained: RetainedReads,
+    requests: Requests,
+    /// A SUBSCRIBE or UNSUBSCRIBE, and whether the control plane has been told.
+    change: Option<(Change, bool)>,
+    is_closed: bool,
+}
+
+impl Session {
+    /// Returns a session without a connection, which only publishes a will.
+    pub fn for_will(id: u64) -> Self {
+        Self { id, is_closed: true, ..Self::default() }
+    }
+
+    /// Restores the stored state. `receive_max` is the client's, and `payload_max` limits the in-flight record.
+    pub fn start(
+        &mut self,
+        host: &mut impl Host,
+        start: &SessionStart,
+        receive_max: u16,
+        payload_max: usize,
+    ) -> Result<(), Failure> {
+        (self.id, self.record_bytes_max) = (start.id, payload_max);
+        self.record = Record::new(start.record_subject.as_bytes(), &start.record_headers);
+        let recorded_max = if self.record.is_enabled() { payload_max / RECORD_BYTES_PER_MESSAGE } else { usize::MAX };
+        self.outbound.set_window(recorded_max.min(receive_max.min(host.settings().max_ack_pending).into()));
+        for stored in &start.subscriptions {
+            let filter = Filter::parse(stored.filter.as_bytes());
+            let filter = filter.map_err(|error| Failure(format!("a stored subscription is invalid: {error}")))?;
+            let receiver = Receiver { options: SubscriptionOptions(stored.options), identifier: stored.identifier };
+            self.subscriptions.insert(host, stored.filter.as_bytes(), filter, receiver, &stored.grant);
+        }
+        let unreadable =
+            |error: PacketError| Failure(format!("cannot read the stored messages in flight: {}", error.text));
+        let Some(mut state) = read_state(&start.record, start.id).map_err(unreadable)? else { return Ok(()) };
+        self.inbound.read_state(&mut state).map_err(unreadable)?;
+        self.outbound.read_state(&mut state, &self.subscriptions).map_err(unreadable)
+    }
+
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn accepts_input(&self) -> bool {
+        self.change.is_none() && !self.inbound.is_full()
+    }
+
+    /// Whether a new QoS 0 message must queue behind earlier messages.
+    pub fn has_unpublished(&self) -> bool {
+        !self.inbound.is_empty()
+    }
+
+    /// Whether the connection is closed and nothing is left to write.
+    pub fn has_ended(&self) -> bool {
+        self.is_closed && self.inbound.is_empty() && self.record.is_written()
+    }
+
+    /// Queues a PUBLISH, or its refusal with a reason code.
+    pub fn publish(&mut self, qos: u8, id: u16, message: Result<Message, u8>) {
+        self.inbound.push((qos, id), message, self.id, &mut self.record);
+    }
+
+    /// Returns a reply subject below `inbox` for a request, if this session will receive its response topic.
+    pub fn reply_subject(
+        &mut self,
+        host: &mut impl Host,
+        inbox: &[u8],
+        subject: &[u8],
+        correlation: &[u8],
+    ) -> Option<Vec<u8>> {
+        self.subscriptions.find_receiver(host, subject)?;
+        host.subscribe(Sid::Responses, &[inbox, b"*"].concat(), None);
+        let mut reply = inbox.to_vec();
+        push_number(
+            &mut reply,
+            self.requests.push(Request { subject: subject.into(), correlation: correlation.into() }) as u64,
+        );
+        Some(reply)
+    }
+
+    pub fn on_ack(&mut self, host: &mut impl Host, kind: AckKind, id: u16, code: u8) {
+        match kind {
+            AckKind::Release => self.inbound.release(id, &mut self.record),
+            _ => self.outbound.on_ack(host, (kind, id, code), &mut self.record, &self.subscriptions),
+        }
+    }
+
+    pub fn subscribe(&mut self, host: &mut impl Host, packet: &Subscribe<'_>, limits: SubscriptionLimits) {
+        self.change = Some((Change::subscribe(host, packet, limits, &self.subscriptions), false));
+    }
+
+    pub fn unsubscribe(&mut self, id: u16, filters: &[&[u8]]) {
+        self.change = Some((Change::Unsubscribe(id, filters.iter().map(|&filter| filter.into()).collect()), false));
+    }
+
+    /// Completes SUBSCRIBE or UNSUBSCRIBE once the control plane has stored it.
+    pub fn apply_change(&mut self, host: &mut impl Host, grants: &[Option<Grant>]) {
+        if let Some((change, _)) = self.change.take() {
+            change.apply(host, grants, &mut self.subscriptions, &mut self.retained);
+            if !self.retained.is_empty() {
+                host.hold_live(true);
+            }
+        }
+    }
+
+    pub fn apply_permissions(&mut self, host: &mut impl Host) {
+        self.subscriptions.apply_permissions(host);
+    }
+
+    /// Repeats what a change of stream leader may have lost.
+    pub fn resynchronize(&mut self, host: &impl Host) {
+        self.record.retry_now();
+        self.inbound.retry_now();
+        self.outbound.retry_now();
+        self.subscriptions.requeue_all(host);
+    }
+
+    /// Handles a response of JetStream.
+    pub fn on_response(&mut self, host: &mut impl Host, token: Token, arrival: &Arrival) -> Result<(), Failure> {
+        let (headers, payload) = arrival.parts();
+        match token {
+            Token::Retain(_) | Token::Store(_) => {
+                self.inbound.on_response(host, token, PubAck::parse(payload, &host.store().domain))
+            }
+            Token::Record(version) => self.record.on_response(version, PubAck::parse(payload, &host.store().domain))?,
+            _ if self.is_closed => {}
+            Token::Requeue(number) => self.subscriptions.on_requeued(host, number, payload),
+            Token::Ack(id, seq) => self.outbound.on_acked(id, Some(seq), &mut self.record),
+            Token::Page(page) => {
+                // A message without a payload is a delete marker.
+                if let Some((number, subject)) =
+                    self.retained.on_response(page, headers)?.filter(|_| !payload.is_empty())
+                {
+                    self.queue(host, number, None, Parts { subject, headers, payload });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a consumer's delivery.
+    pub fn on_delivery(&mut self, host: &mut impl Host, number: u32, arrival: &Arrival) {
+        let (headers, payload) = arrival.parts();
+        let has_room = !self.is_closed && self.outbound.queued_bytes() < host.backlog_bytes_max();
+        let Some(subject) = arrival.subject.strip_prefix(MESSAGES_PREFIX) else { return };
+        let Some(delivery) = self.subscriptions.receive(host, number, &arrival.reply, has_room) else { return };
+        if self.outbound.admits(host, delivery, &self.subscriptions)
+            && !self.queue(host, number, Some(delivery), Parts { subject, headers, payload })
+        {
+            self.subscriptions.respond(host, delivery, Verdict::Ack, None);
+        }
+    }
+
+    /// Queues a delivery or, without one, a retained message. Returns false if it is not for this client.
+    fn queue(&mut self, host: &mut impl Host, number: u32, delivery: Option<Delivery>, message: Parts<'_>) -> bool {
+        let subscription = self.subscriptions.get(number).filter(|found| found.accepts(host, message.subject));
+        let Some(Receiver { options, identifier }) = subscription.map(|found| found.receiver) else { return false };
+        let summary = Summary::parse(message.headers);
+        let is_own = options.no_local() && summary.session == Some(self.id);
+        if delivery.is_some_and(|delivery| is_own && !self.outbound.is_in_flight(delivery)) {
+            return false;
+        }
+        let response_topic = summary.response_topic();
+        let outgoing = Outgoing {
+            subject: message.subject,
+            headers: message.headers,
+            summary: &summary,
+            payload_bytes: message.payload.len(),
+            response_topic: response_topic.as_deref(),
+            qos: summary.qos.max(delivery.is_some().into()).min(options.qos()),
+            retain: delivery.is_none() || (summary.retain && options.retain_as_published()),
+            identifier,
+            wall_ms: Some(host.wall_ms()),
+        };
+        let Some((packet, id_at)) = encode(host, &outgoing, message.payload) else { return false };
+        response_topic.iter().for_each(|topic| host.grant_response(topic));
+        let (qos, payload_bytes, expires_ms) = (outgoing.qos, outgoing.payload_bytes, summary.expires_ms());
+        self.outbound.push(host, Prepared { delivery, qos, packet, id_at, payload_bytes, expires_ms });
+        true
+    }
+
+    /// Delivers a NATS client's response on the response topic of its request.
+    pub fn on_nats_response(&mut self, host: &mut impl Host, arrival: &Arrival) {
+        let number = arrival.subject.rsplit(|&byte| byte == b'.').next().and_then(parse_number);
+        let Some(request) = number.and_then(|number| self.requests.get(number)) else {
+            return host.report_drop("a response to a request that is no longer remembered");
+        };
+        let Some(receiver) = self.subscriptions.find_receiver(host, &request.subject) else { return };
+        let (headers, payload) = arrival.parts();
+        let outgoing = Outgoing {
+            subject: &request.subject,
+            headers: &Block::response(headers, &request.correlation).finish(),
+            summary: &Summary::default(),
+            payload_bytes: payload.len(),
+            response_topic: None,
+            qos: 0,
+            retain: false,
+            identifier: receiver.identifier,
+            wall_ms: None,
+        };
+        if let Some((packet, _)) = encode(host, &outgoing, payload) {
+            host.send_message(&packet, payload.len());
+        }
+    }
+
+    pub fn advance(&mut self, host: &mut impl Host) -> Result<(), Failure> {
+        self.inbound.advance(host, &mut self.record)?;
+        if !self.is_closed {
+            self.advance_delivery(host)?;
+        }
+        self.record.advance(host, (self.id, self.record_bytes_max), |out| {
+            self.inbound.push_state(out);
+            self.outbound.push_state(out);
+        })
+    }
+
+    fn advance_delivery(&mut self, host: &mut impl Host) -> Result<(), Failure> {
+        // A subscription finds the retained messages that its own client sent before it.
+        if let Some((change, is_reported @ false)) = self.change.as_mut().filter(|_| self.inbound.is_empty()) {
+            *is_reported = true;
+            host.emit(change.event());
+        }
+        self.outbound.advance(host, &mut self.record, &self.subscriptions);
+        self.retained.advance(host, !self.outbound.has_retained())?;
+        let has_sent_retained = self.retained.is_empty() && !self.outbound.has_retained();
+        if has_sent_retained {
+            host.hold_live(false);
+        }
+        let has_room = has_sent_retained && self.outbound.queued_bytes() < host.backlog_bytes_max() / 2;
+        self.subscriptions.advance(host, has_room)
+    }
+
+    /// Notes that the connection has closed.
+    pub fn close(&mut self, host: &mut impl Host) {
+        if !std::mem::replace(&mut self.is_closed, true) {
+            self.outbound.close(host, &mut self.record, &self.subscriptions);
+        }
+    }
+
+    /// Gives up all writes after a failure.
+    pub fn abandon(&mut self, host: &mut impl Host) {
+        self.inbound.abandon(host);
+        self.record = Record::default();
+    }
+}
+
+/// Returns a whole PUBLISH packet and the offset of its identifier, or logs why the client cannot receive it.
+fn encode(host: &mut impl Host, message: &Outgoing<'_>, payload: &[u8]) -> Option<(Vec<u8>, usize)> {
+    let mut buffer = Vec::with_capacity(message.subject.len() + 32);
+    let head = host.format().encode(message, &mut buffer).map_err(|what| host.report_drop(what)).ok()?;
+    Some(([head.bytes, payload].concat(), head.id_at))
+}

@@ -1,0 +1,95 @@
+//! Reads the retained messages of new subscriptions from their stream, a page at a time.
+
+use std::collections::VecDeque;
+
+use crate::mqtt::headers::{fields, parse_number};
+use crate::mqtt::session::host::{Host, Parts};
+use crate::mqtt::session::store::{Attempt, Failure, Token, RETAINED_PREFIX, RETAINED_STREAM};
+
+const PAGE_MESSAGES: usize = 1024;
+const PAGE_BYTES: usize = 512 << 10;
+
+/// The read for one subject of a subscription.
+#[derive(Debug)]
+struct Read {
+    number: u32,
+    subject: Box<[u8]>,
+    /// The last sequence read.
+    seq: u64,
+    /// How many of the messages that matched at the start are left. Later ones also arrive live.
+    left: Option<u64>,
+}
+
+/// The current page request.
+#[derive(Debug, Clone, Copy)]
+struct Page {
+    attempt: Attempt,
+    /// The last sequence in this page, which the next message refers to.
+    last_seq: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RetainedReads {
+    reads: VecDeque<Read>,
+    page: Option<Page>,
+    page_number: u64,
+}
+
+impl RetainedReads {
+    pub fn is_empty(&self) -> bool {
+        self.reads.is_empty()
+    }
+
+    pub fn push(&mut self, number: u32, subject: &[u8]) {
+        self.reads.push_back(Read { number, subject: subject.into(), seq: 0, left: None });
+    }
+
+    /// Repeats the current page request, or starts the next one if `has_room`.
+    pub fn advance(&mut self, host: &mut impl Host, has_room: bool) -> Result<(), Failure> {
+        let Some(read) = self.reads.front().filter(|_| has_room || self.page.is_some()) else { return Ok(()) };
+        let page = self.page.get_or_insert_with(|| Page { attempt: Attempt::new(host), last_seq: 0 });
+        if page.attempt.is_due(host, "reading retained messages")? {
+            let filter = String::from_utf8_lossy(&[RETAINED_PREFIX, &read.subject].concat()).into_owned();
+            let request = serde_json::json!({
+                "seq": read.seq.saturating_add(1), "next_by_subj": filter, "batch": PAGE_MESSAGES, "max_bytes": PAGE_BYTES,
+            });
+            let (subject, payload) =
+                (format!("{}DIRECT.GET.{RETAINED_STREAM}", host.store().api_prefix), request.to_string());
+            (self.page_number, page.last_seq) = (self.page_number + 1, 0);
+            let message = Parts { subject: subject.as_bytes(), headers: &[], payload: payload.as_bytes() };
+            let has_receiver = host.request(message, Some(Token::Page(self.page_number)));
+            page.attempt.sent(host, has_receiver);
+        }
+        Ok(())
+    }
+
+    /// Handles one response. Returns the subscription and subject if it is the next message. A response that follows a
+    /// lost one is ignored, so that the page is requested again.
+    pub fn on_response<'a>(&mut self, page_number: u64, headers: &'a [u8]) -> Result<Option<(u32, &'a [u8])>, Failure> {
+        let current = self.reads.front_mut().zip(self.page.as_mut()).filter(|_| page_number == self.page_number);
+        let Some((read, page)) = current else { return Ok(None) };
+        let find = |header: &[u8]| fields(headers).filter(|(name, _)| *name == header).last().map(|(_, value)| value);
+        let number = |header| find(header).and_then(parse_number::<u64>);
+        let status = headers.get(b"NATS/1.0".len()..).and_then(|rest| rest.split(|&byte| byte == b'\r').next());
+        let is_next = number(b"Nats-Last-Sequence").unwrap_or(0) == page.last_seq;
+        let pending = number(b"Nats-Num-Pending").unwrap_or(0);
+        match status.unwrap_or(&[]).trim_ascii() {
+            [] if is_next => {
+                let Some((seq, subject)) = number(b"Nats-Sequence").zip(find(b"Nats-Subject")) else { return Ok(None) };
+                (page.last_seq, read.seq) = (seq, seq);
+                read.left = Some(read.left.map_or(pending, |left| left.saturating_sub(1)));
+                return Ok(subject.strip_prefix(RETAINED_PREFIX).map(|subject| (read.number, subject)));
+            }
+            [b'2', b'0', b'4', ..] if is_next && pending > 0 && read.left != Some(0) => self.page = None,
+            [b'2', b'0', b'4', ..] | [b'4', b'0', b'4', ..] if is_next => {
+                self.page = None;
+                self.reads.pop_front();
+            }
+            [] | [b'2' | b'5', ..] | [b'4', b'0', b'4', ..] => {}
+            status => {
+                return Err(Failure(format!("cannot read retained messages: {}", String::from_utf8_lossy(status))));
+            }
+        }
+        Ok(None)
+    }
+}

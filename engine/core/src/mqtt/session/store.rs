@@ -1,0 +1,161 @@
+//! The subjects, responses and retries of a session's requests to JetStream.
+
+use memchr::memmem;
+use serde_json::Value;
+
+use crate::mqtt::headers::parse_number;
+use crate::mqtt::session::host::Host;
+
+/// Subject prefix of the stream that holds QoS 1 and 2 messages.
+pub(crate) const MESSAGES_PREFIX: &[u8] = b"$MQTT.msgs.";
+pub(super) const MESSAGES_STREAM: &str = "$MQTT_msgs";
+/// Subject prefix of the stream that holds retained messages.
+pub(super) const RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
+pub(super) const RETAINED_STREAM: &str = "$MQTT_rmsgs";
+/// Followed by a consumer's name.
+pub(super) const DELIVER_PREFIX: &[u8] = b"$MQTT.deliver.";
+
+/// Wait for a response before a request is repeated.
+const RETRY_NS: u64 = 2_000_000_000;
+/// The same for a request that had no receiver, as during a leader election.
+const RETRY_UNRECEIVED_NS: u64 = 100_000_000;
+
+/// Identifies a request in its reply subject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Token {
+    /// Stores the client's message with this number as a retained message.
+    Retain(u64),
+    /// Stores the client's message with this number for subscribers.
+    Store(u64),
+    /// Writes this version of the in-flight record.
+    Record(u64),
+    /// Requeues the pending messages of this subscription.
+    Requeue(u32),
+    /// Acknowledges the delivery of this stream sequence, which has this packet identifier.
+    Ack(u16, u64),
+    /// Reads this page of retained messages.
+    Page(u64),
+}
+
+impl Token {
+    pub fn push(self, out: &mut Vec<u8>) {
+        let (kind, number) = match self {
+            Self::Retain(number) => (b'r', number),
+            Self::Store(number) => (b's', number),
+            Self::Record(version) => (b'w', version),
+            Self::Requeue(number) => (b'q', number.into()),
+            Self::Ack(id, seq) => (b'a', seq << 16 | u64::from(id)),
+            Self::Page(page) => (b'p', page),
+        };
+        out.push(kind);
+        push_number(out, number);
+    }
+
+    pub fn parse(token: &[u8]) -> Option<Self> {
+        let (kind, digits) = token.split_first()?;
+        let number: u64 = parse_number(digits)?;
+        Some(match kind {
+            b'r' => Self::Retain(number),
+            b's' => Self::Store(number),
+            b'w' => Self::Record(number),
+            b'q' => Self::Requeue(number.try_into().ok()?),
+            b'a' => Self::Ack(number as u16, number >> 16),
+            b'p' => Self::Page(number),
+            _ => return None,
+        })
+    }
+}
+
+/// Appends a number in decimal.
+#[inline]
+pub(crate) fn push_number(out: &mut Vec<u8>, number: u64) {
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+}
+
+/// A response to a publish.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum PubAck {
+    Stored {
+        is_duplicate: bool,
+    },
+    /// Errors do not name their domain.
+    Rejected(String),
+    /// A temporary error, or a PubAck of another domain.
+    Ignored,
+}
+
+impl PubAck {
+    pub fn parse(payload: &[u8], domain: &str) -> Self {
+        if !payload.starts_with(br#"{"stream":"#) {
+            let json: Value = serde_json::from_slice(payload).unwrap_or_default();
+            let field = |name| json.get("error").and_then(|error| error.get(name));
+            let is_temporary = field("code") == Some(&429.into()) || field("err_code") == Some(&10008.into());
+            let description = field("description").and_then(Value::as_str).filter(|_| !is_temporary);
+            return description.map_or(Self::Ignored, |description| Self::Rejected(description.into()));
+        }
+        const DOMAIN: &[u8] = br#""domain":""#;
+        let rest = memmem::find(payload, DOMAIN).and_then(|at| payload.get(at + DOMAIN.len()..)).unwrap_or(&[]);
+        match rest.split(|&byte| byte == b'"').next() == Some(domain.as_bytes()) {
+            true => Self::Stored { is_duplicate: payload.ends_with(b"true}") },
+            false => Self::Ignored,
+        }
+    }
+}
+
+/// Why a session cannot continue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Failure(pub String);
+
+/// A request that is repeated until it is answered or times out.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Attempt {
+    started_ns: u64,
+    retry_ns: u64,
+}
+
+impl Attempt {
+    /// Returns an attempt that is due at once.
+    pub fn new(host: &impl Host) -> Self {
+        Self { started_ns: host.now_ns(), retry_ns: 0 }
+    }
+
+    /// Whether the request must be sent now. `purpose` completes "JetStream did not respond while".
+    pub fn is_due(&self, host: &mut impl Host, purpose: &str) -> Result<bool, Failure> {
+        let deadline_ns = self.started_ns.saturating_add(host.settings().timeout_ns);
+        if host.now_ns() >= deadline_ns {
+            return Err(Failure(format!("JetStream did not respond while {purpose}")));
+        }
+        if host.now_ns() < self.retry_ns {
+            host.wake_at(self.retry_ns.min(deadline_ns));
+        }
+        Ok(host.now_ns() >= self.retry_ns)
+    }
+
+    pub fn sent(&mut self, host: &mut impl Host, has_receiver: bool) {
+        self.retry_ns = host.now_ns() + if has_receiver { RETRY_NS } else { RETRY_UNRECEIVED_NS };
+        host.wake_at(self.retry_ns.min(self.started_ns.saturating_add(host.settings().timeout_ns)));
+    }
+
+    /// Makes the attempt due at this time, or earlier.
+    pub fn hurry(&mut self, due_ns: u64) {
+        self.retry_ns = self.retry_ns.min(due_ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_pub_acks_of_the_own_domain_count() {
+        let parse = |payload: &str, domain| PubAck::parse(payload.as_bytes(), domain);
+        let stored = |is_duplicate| PubAck::Stored { is_duplicate };
+        assert_eq!(parse(r#"{"stream":"S","seq":1}"#, ""), stored(false));
+        assert_eq!(parse(r#"{"stream":"S","domain":"edge","seq":1,"duplicate": true}"#, "edge"), stored(true));
+        assert_eq!(parse(r#"{"stream":"S","domain":"hub","seq":1}"#, ""), PubAck::Ignored);
+        assert_eq!(parse(r#"{"stream":"S","seq":1}"#, "edge"), PubAck::Ignored);
+        assert_eq!(parse(r#"{"error":{"code":429,"description":"busy"}}"#, ""), PubAck::Ignored);
+        assert_eq!(parse(r#"{"error":{"code":503,"description":"full"}}"#, ""), PubAck::Rejected("full".into()));
+        assert_eq!(parse("hello", ""), PubAck::Ignored);
+    }
+}

@@ -1,0 +1,282 @@
+//! The subscriptions of a session.
+//!
+//! Each is a NATS subscription for live messages. With QoS 1 or 2 it also has a push consumer, which delivers only
+//! while the session subscribes to its deliver subject. That is the session's flow control.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::mqtt::endpoint::{Receiver, Sid};
+use crate::mqtt::headers::parse_number;
+use crate::mqtt::session::host::{Host, Parts};
+use crate::mqtt::session::store::{push_number, Attempt, Failure, Token, DELIVER_PREFIX, MESSAGES_STREAM};
+use crate::mqtt::topic::Filter;
+use crate::mqtt::Grant;
+use crate::subjects::reserved::REQUEUE;
+
+/// One delivery of a consumer.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Delivery {
+    /// The subscription's number.
+    pub number: u32,
+    pub seq: u64,
+    pub consumer_seq: u64,
+}
+
+impl Delivery {
+    pub fn key(self) -> (u32, u64) {
+        (self.number, self.seq)
+    }
+}
+
+/// A response to a delivery.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Verdict {
+    Ack,
+    Nak,
+    Requeue,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Flow {
+    /// Not subscribed to the deliver subject.
+    Stopped,
+    /// The consumer was asked to deliver its pending messages again. Deliveries are ignored until it confirms.
+    Requeuing(Attempt),
+    /// The next consumer sequence, if the consumer can requeue after a gap.
+    Open(Option<u64>),
+}
+
+#[derive(Debug)]
+pub(super) struct Subscription {
+    pub filter: Filter,
+    pub receiver: Receiver,
+    /// Empty for QoS 0.
+    consumer: Box<[u8]>,
+    flow: Flow,
+    /// A subscription that the current user may not have stays in the session, but receives nothing.
+    is_permitted: bool,
+}
+
+impl Subscription {
+    /// Whether the client may receive a message on this subject through the subscription.
+    pub fn accepts(&self, host: &impl Host, subject: &[u8]) -> bool {
+        self.is_permitted && self.filter.matches(subject) && host.may_subscribe(subject, self.filter.group())
+    }
+
+    fn respond(&self, host: &mut impl Host, delivery: Delivery, verdict: Verdict, token: Option<Token>) -> bool {
+        let mut subject = Vec::with_capacity(96);
+        for part in [b"$JS.ACK.", MESSAGES_STREAM.as_bytes(), b".", &self.consumer, b".1"] {
+            subject.extend_from_slice(part);
+        }
+        for number in [delivery.seq, delivery.consumer_seq, 0, 0] {
+            subject.push(b'.');
+            push_number(&mut subject, number);
+        }
+        let payload = match verdict {
+            Verdict::Ack => &[],
+            Verdict::Nak => &b"-NAK"[..],
+            Verdict::Requeue => REQUEUE,
+        };
+        host.request(Parts { subject: &subject, headers: &[], payload }, token)
+    }
+
+    fn open(&mut self, host: &mut impl Host, number: u32, next: Option<u64>) {
+        let queue = self.filter.group().map(|_| &*self.consumer);
+        host.subscribe(Sid::Consumer(number), &[DELIVER_PREFIX, &self.consumer].concat(), queue);
+        self.flow = Flow::Open(next);
+    }
+
+    fn stop(&mut self, host: &mut impl Host, number: u32) {
+        host.unsubscribe(Sid::Consumer(number));
+        self.flow = Flow::Stopped;
+    }
+
+    /// Matches the live subscriptions to the user's permissions.
+    fn apply_permissions(&mut self, host: &mut impl Host, number: u32) {
+        let (filter, group) = (&self.filter, self.filter.group());
+        self.is_permitted = host.may_subscribe(filter.subject(), group);
+        for (subject, sid) in filter.subjects().zip([Sid::Live(number), Sid::Parent(number)]) {
+            match self.is_permitted && host.may_subscribe(subject, group) {
+                true => host.subscribe(sid, subject, group),
+                false => host.unsubscribe(sid),
+            }
+        }
+        if !self.is_permitted {
+            host.report_violation(filter.subject(), group);
+            self.stop(host, number);
+        }
+    }
+}
+
+/// The number of NATS subscriptions behind an MQTT subscription.
+pub(super) fn weight(filter: &Filter, receiver: Receiver) -> usize {
+    filter.subjects().count() + usize::from(receiver.options.qos() > 0)
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Subscriptions {
+    by_number: BTreeMap<u32, Subscription>,
+    numbers: BTreeMap<Box<[u8]>, u32>,
+    /// Subscriptions whose consumer may not be delivering.
+    unsettled: BTreeSet<u32>,
+    weight: usize,
+}
+
+impl Subscriptions {
+    pub fn get(&self, number: u32) -> Option<&Subscription> {
+        self.by_number.get(&number)
+    }
+
+    /// The number of NATS subscriptions behind one filter, or 0 if the session does not have it.
+    pub fn weight_of(&self, text: &[u8]) -> usize {
+        let found = self.numbers.get(text).and_then(|&number| self.get(number));
+        found.map_or(0, |found| weight(&found.filter, found.receiver))
+    }
+
+    pub fn total_weight(&self) -> usize {
+        self.weight
+    }
+
+    pub fn has_consumer(&self, number: u32) -> bool {
+        self.get(number).is_some_and(|subscription| !subscription.consumer.is_empty())
+    }
+
+    /// Returns an ordinary subscription that receives this subject.
+    pub fn find_receiver(&self, host: &impl Host, subject: &[u8]) -> Option<Receiver> {
+        let accepts = |found: &&Subscription| found.filter.group().is_none() && found.accepts(host, subject);
+        self.by_number.values().find(accepts).map(|found| found.receiver)
+    }
+
+    /// Adds a subscription, or replaces the one with the same filter.
+    pub fn insert(&mut self, host: &mut impl Host, text: &[u8], filter: Filter, receiver: Receiver, grant: &Grant) {
+        let number = grant.number;
+        let same =
+            self.numbers.get(text).filter(|&&known| known == number).and_then(|_| self.by_number.get_mut(&number));
+        match same.filter(|known| *known.consumer == *grant.consumer.as_bytes()) {
+            Some(known) => known.receiver = receiver,
+            None => {
+                self.remove(host, text);
+                self.weight += weight(&filter, receiver);
+                let consumer = grant.consumer.as_bytes().into();
+                let mut added = Subscription { filter, receiver, consumer, flow: Flow::Stopped, is_permitted: true };
+                added.apply_permissions(host, number);
+                self.by_number.insert(number, added);
+                self.numbers.insert(text.into(), number);
+                self.unsettled.insert(number);
+            }
+        }
+        host.set_receiver(number, Some(receiver));
+    }
+
+    /// Returns false if the session has no such filter.
+    pub fn remove(&mut self, host: &mut impl Host, text: &[u8]) -> bool {
+        let Some(number) = self.numbers.remove(text) else { return false };
+        let removed = self.by_number.remove(&number);
+        self.weight -= removed.map_or(0, |removed| weight(&removed.filter, removed.receiver));
+        [Sid::Live(number), Sid::Parent(number), Sid::Consumer(number)]
+            .into_iter()
+            .for_each(|sid| host.unsubscribe(sid));
+        host.set_receiver(number, None);
+        true
+    }
+
+    pub fn apply_permissions(&mut self, host: &mut impl Host) {
+        for (&number, subscription) in &mut self.by_number {
+            subscription.apply_permissions(host, number);
+            self.unsettled.insert(number);
+        }
+    }
+
+    /// Starts stopped consumers if `has_room`, and repeats unconfirmed requeues.
+    pub fn advance(&mut self, host: &mut impl Host, has_room: bool) -> Result<(), Failure> {
+        if self.unsettled.is_empty() {
+            return Ok(());
+        }
+        for number in std::mem::take(&mut self.unsettled) {
+            let has_consumer = |found: &&mut Subscription| found.is_permitted && !found.consumer.is_empty();
+            let Some(subscription) = self.by_number.get_mut(&number).filter(has_consumer) else { continue };
+            match subscription.flow {
+                // The pending messages of a shared consumer belong to other sessions.
+                Flow::Stopped if has_room && subscription.filter.group().is_some() => {
+                    subscription.open(host, number, None)
+                }
+                Flow::Stopped if has_room => subscription.flow = Flow::Requeuing(Attempt::new(host)),
+                _ => {}
+            }
+            if let Flow::Requeuing(mut attempt) = subscription.flow {
+                if attempt.is_due(host, "starting the consumer of a subscription")? {
+                    let token = Some(Token::Requeue(number));
+                    let has_receiver = subscription.respond(host, Delivery::default(), Verdict::Requeue, token);
+                    attempt.sent(host, has_receiver);
+                    subscription.flow = Flow::Requeuing(attempt);
+                }
+            }
+            if !matches!(subscription.flow, Flow::Open(_)) {
+                self.unsettled.insert(number);
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles the confirmation of a requeue. It has the last consumer sequence, unless the server does not know requeues.
+    pub fn on_requeued(&mut self, host: &mut impl Host, number: u32, payload: &[u8]) {
+        if let Some(found) = self.by_number.get_mut(&number).filter(|found| matches!(found.flow, Flow::Requeuing(_))) {
+            found.open(host, number, parse_number::<u64>(payload).map(|last| last.wrapping_add(1)));
+        }
+    }
+
+    /// Requeues all consumers, because deliveries or acks may have been lost.
+    pub fn requeue_all(&mut self, host: &impl Host) {
+        for (&number, subscription) in &mut self.by_number {
+            if matches!(subscription.flow, Flow::Open(Some(_)) | Flow::Requeuing(_)) {
+                subscription.flow = Flow::Requeuing(Attempt::new(host));
+                self.unsettled.insert(number);
+            }
+        }
+    }
+
+    /// Returns the delivery that an ack subject names, if it is the next one. Without `has_room`, stops the consumer.
+    pub fn receive(
+        &mut self,
+        host: &mut impl Host,
+        number: u32,
+        ack_subject: &[u8],
+        has_room: bool,
+    ) -> Option<Delivery> {
+        let subscription = self.by_number.get_mut(&number)?;
+        let tokens: Vec<&[u8]> = ack_subject.split(|&byte| byte == b'.').collect();
+        let [stream, consumer, _, seq, consumer_seq, ..] = *tokens.get(if tokens.len() > 9 { 4 } else { 2 }..)? else {
+            return None;
+        };
+        if stream != MESSAGES_STREAM.as_bytes() || *consumer != *subscription.consumer {
+            return None;
+        }
+        let delivery = Delivery { number, seq: parse_number(seq)?, consumer_seq: parse_number(consumer_seq)? };
+        match &mut subscription.flow {
+            Flow::Open(_) if !has_room => subscription.stop(host, number),
+            Flow::Open(None) => return Some(delivery),
+            Flow::Open(Some(next)) if *next == delivery.consumer_seq => {
+                *next = next.wrapping_add(1);
+                return Some(delivery);
+            }
+            Flow::Open(_) => subscription.flow = Flow::Requeuing(Attempt::new(host)),
+            Flow::Stopped | Flow::Requeuing(_) => {}
+        }
+        self.unsettled.insert(number);
+        self.return_if_shared(host, delivery);
+        None
+    }
+
+    /// Responds to a delivery. Returns false if its consumer is gone.
+    pub fn respond(&self, host: &mut impl Host, delivery: Delivery, verdict: Verdict, token: Option<Token>) -> bool {
+        let subscription = self.get(delivery.number).filter(|found| !found.consumer.is_empty());
+        subscription.map(|found| found.respond(host, delivery, verdict, token)).is_some()
+    }
+
+    /// Has another member of a shared subscription receive a message.
+    pub fn return_if_shared(&self, host: &mut impl Host, delivery: Delivery) {
+        if self.get(delivery.number).is_some_and(|found| found.filter.group().is_some()) {
+            self.respond(host, delivery, Verdict::Nak, None);
+        }
+    }
+}
