@@ -14,7 +14,7 @@ from services.router.leafnodes.setup import compile_leafnode_config
 from services.router.listeners.config import compile_listener_config
 from services.router.ocsp.settings import compile_ocsp
 from services.shared.cluster.routes.engine_transport import build_route_layers
-from services.shared.process.role_plan import WEBSOCKET_LISTENER, RolePlan
+from services.shared.process.role_plan import MQTT_LISTENER, WEBSOCKET_LISTENER, RolePlan
 
 
 def check_plan(plan: RolePlan) -> None:
@@ -31,6 +31,8 @@ def check_plan(plan: RolePlan) -> None:
     compile_listener_config(options, ListenerKind.CLIENT)
     if WEBSOCKET_LISTENER in plan.ports:
         compile_listener_config(options, ListenerKind.WEBSOCKET)
+    if MQTT_LISTENER in plan.ports:
+        compile_listener_config(options, ListenerKind.MQTT)
     if (cluster := enabled_cluster(options)) is not None:
         build_route_layers(cluster)
     if (gateway := enabled_gateway(options)) is not None:

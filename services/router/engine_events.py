@@ -32,6 +32,7 @@ from services.shared.engine.events import (
     Event,
     LatencySampled,
     MessageTraced,
+    MqttEvent,
     PeerErrorReceived,
     PeerInfoReceived,
     PermissionViolation,
@@ -89,7 +90,7 @@ class LeafnodeHandler(Protocol):
 class EventDispatcher:
     """Routes engine events to the router's components.
 
-    `on_message` receives the messages for the server's internal subscriptions.
+    `on_message` receives the messages for the server's internal subscriptions. `on_mqtt` is set if MQTT is enabled.
     """
 
     def __init__(self, core: RouterCore, system: SystemService, *, on_message: Callable[[Delivery], None]) -> None:
@@ -100,6 +101,7 @@ class EventDispatcher:
         self._log = core.log
         self._system = system
         self._on_message = on_message
+        self.on_mqtt: Callable[[MqttEvent], None] | None = None
         self._dropped = 0
         self._prefixes: dict[int, str] = {}
         self._peer_handlers: list[PeerHandler] = []
@@ -175,6 +177,8 @@ class EventDispatcher:
                 self._system.on_message_traced(event)
             case ProtocolTrace():
                 self._trace(event)
+            case _ if isinstance(event, MqttEvent) and self.on_mqtt is not None:
+                self.on_mqtt(event)
             case _:
                 raise ValueError(f"unexpected engine event {type(event).__name__}")
 

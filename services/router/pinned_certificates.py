@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from services.router.auth.directory import ListenerKind
+from services.router.auth.directory import ConnectionType
 from services.router.connections.metadata import decode_metadata
 from services.router.lifecycle.core import RouterCore
 from services.router.system.service import Topology
@@ -31,7 +31,9 @@ def _affected(
     core: RouterCore, topology: Topology, old: Options, new: Options
 ) -> Iterator[tuple[Sequence[int], frozenset[str]]]:
     if pins := _new_pins(old.tls, new.tls):
-        yield list(_tls_clients(core)), pins
+        yield list(_tls_clients(core, ConnectionType.STANDARD)), pins
+    if old.mqtt and new.mqtt and (pins := _new_pins(old.mqtt.tls, new.mqtt.tls)):
+        yield list(_tls_clients(core, ConnectionType.MQTT)), pins
     if old.cluster and new.cluster and (pins := _new_pins(old.cluster.tls, new.cluster.tls)):
         yield [peer.cid for peer in topology.peers()], pins
     if old.leafnodes and new.leafnodes and (pins := _new_pins(old.leafnodes.tls, new.leafnodes.tls)):
@@ -54,9 +56,9 @@ def _new_pins(old: TlsOptions | None, new: TlsOptions | None) -> frozenset[str]:
     return frozenset() if before == after else after
 
 
-def _tls_clients(core: RouterCore) -> Iterator[int]:
-    """Yield the TLS connections of the client port, including those that have not sent CONNECT."""
+def _tls_clients(core: RouterCore, connection_type: ConnectionType) -> Iterator[int]:
+    """Yield the TLS connections of one port, including those that have not sent CONNECT."""
     for view in core.engine.views.connections():
         client = decode_metadata(view.metadata) if view.metadata else core.connect_handler.pending_client(view.cid)
-        if client is not None and client.listener is ListenerKind.CLIENT and client.tls_version:
+        if client is not None and client.connection_type is connection_type and client.tls_version:
             yield view.cid

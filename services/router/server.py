@@ -14,6 +14,7 @@ from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.cluster.service import ClusterService
 from services.router.config.compiler import (
     enabled_cluster,
+    enabled_mqtt,
     waits_for_jetstream,
 )
 from services.router.connections.info_updates import broadcast_info
@@ -49,6 +50,7 @@ from services.shared.process.control import (
 )
 from services.shared.process.control_task import SupervisorCommand, run_control
 from services.shared.process.role_plan import (
+    MQTT_LISTENER,
     NATS_LISTENER,
     WEBSOCKET_LISTENER,
     RolePlan,
@@ -57,13 +59,21 @@ from services.shared.process.role_plan import (
 if TYPE_CHECKING:
     from services.router.leafnodes.service import LeafnodeService
     from services.router.listeners.client_listeners import Handshakers
+    from services.router.mqtt.service import MqttService
     from services.shared.config.jwt.account_changes import AccountChanges
     from services.shared.engine.events import Delivery
 
 JETSTREAM_STARTUP_TIMEOUT_S = 10.0
 """Maximum wait for streams to open before accepting clients. Large streams may take longer."""
 
-LISTENERS = {NATS_LISTENER: ListenerKind.CLIENT, WEBSOCKET_LISTENER: ListenerKind.WEBSOCKET}
+MQTT_RELEASE_TIMEOUT_S = 1.0
+"""Maximum wait, at shutdown, for MQTT sessions to store the end of their connections."""
+
+LISTENERS = {
+    NATS_LISTENER: ListenerKind.CLIENT,
+    WEBSOCKET_LISTENER: ListenerKind.WEBSOCKET,
+    MQTT_LISTENER: ListenerKind.MQTT,
+}
 
 
 async def serve(plan: RolePlan, channel: ControlChannel | None, core: RouterCore) -> None:
@@ -82,6 +92,7 @@ class Router:
         self._core = core
         self._nursery = nursery
         self._streams_ready = trio.Event()
+        self._mqtt: MqttService | None = None
         engine, handler, log = core.engine, core.connect_handler, core.log
 
         self._config = config = LiveConfig(plan, core)
@@ -159,6 +170,8 @@ class Router:
             self._dispatcher.add_peer_handler(routes)
             self._roles.watch_routes(routes)
         self._leafnodes.apply(leaf_config)
+        if enabled_mqtt(options) is not None:
+            self._start_mqtt()
         nursery.start_soon(self._dispatcher.run, name="events")
         nursery.start_soon(self._start_listeners, handshakers)
         if self._channel is not None:
@@ -173,6 +186,12 @@ class Router:
         core.connect_handler.expiries = expiries = ExpiryQueue()
         self._nursery.start_soon(close_expired_connections, expiries, core.engine, core.log, name="JWT expiry")
         self._nursery.start_soon(follow_activation_periods, core.imports, name="activation tokens")
+
+    def _start_mqtt(self) -> None:
+        from services.router.mqtt.service import MqttService
+
+        self._mqtt = MqttService(self._core, self._config.options, self._nursery)
+        self._dispatcher.on_mqtt = self._mqtt.on_event
 
     def _start_role_links(self, system_account: int) -> None:
         roles = NodeRoles(self._plan, self._channel, self._core.engine, account=system_account, log=self._core.log)
@@ -266,6 +285,8 @@ class Router:
         self._cluster.reload(layers)
         self._listeners.apply(handshakers)
         self._leafnodes.apply(leaf_config)
+        if self._mqtt is not None:
+            self._mqtt.reload(options)
         close_unpinned(self._core, self._topology, old=previous, new=options)
         self._system.reload(options, loaded_ns=loaded_ns)
 
@@ -295,12 +316,16 @@ class Router:
         await evict_clients(
             core.engine, core.connect_handler.config, core.log, grace_ns=grace_ns, duration_ns=duration_ns
         )
+        if self._mqtt is not None:
+            await self._mqtt.wait_until_released(timeout_s=MQTT_RELEASE_TIMEOUT_S)
         self._send(Finished())
 
     async def _stop(self, grace_ns: int) -> None:
         self._dispatcher.dispatch_pending()
         self._system.events.shutdown()
         await close_clients(self._core.engine, grace_ns=grace_ns)
+        if self._mqtt is not None:
+            await self._mqtt.wait_until_released(timeout_s=MQTT_RELEASE_TIMEOUT_S)
         while self._dispatcher.dispatch_pending():
             pass  # drain all events so that every close is logged
         self._nursery.cancel_scope.cancel()
@@ -318,7 +343,7 @@ class Router:
         broadcast_info(self._core.engine, self._core.connect_handler.config)
 
     def _on_message(self, event: Delivery) -> None:
-        if self._callouts.on_message(event):
+        if self._callouts.on_message(event) or (self._mqtt is not None and self._mqtt.on_message(event)):
             return
         if self._roles.resolver is None or not self._roles.resolver.handle_event(event):
             self._system.on_message(event)

@@ -29,7 +29,7 @@ from services.shared.process.control import (
     StreamsReady,
     ToSupervisor,
 )
-from services.shared.process.role_plan import NATS_LISTENER, WEBSOCKET_LISTENER, Identity
+from services.shared.process.role_plan import MQTT_LISTENER, NATS_LISTENER, WEBSOCKET_LISTENER, Identity
 from services.shared.process.signal_pipe import SignalPipe
 from services.supervisor.lifecycle.restarts import GiveUp, RestartAt, RestartSchedule
 from services.supervisor.lifecycle.shutdown import Kill, RequestStop, Shutdown
@@ -49,7 +49,7 @@ CLOSED_CHANNEL_GRACE_NS: Final = 2_000_000_000
 QUIT_DUMP_SECONDS: Final = 0.5
 EXIT_FAILED: Final = 1
 EXIT_QUIT: Final = 2
-_CLIENT_LISTENERS: Final = (NATS_LISTENER, WEBSOCKET_LISTENER)
+_CLIENT_LISTENERS: Final = (NATS_LISTENER, WEBSOCKET_LISTENER, MQTT_LISTENER)
 
 
 class SupervisorLoop:

@@ -53,6 +53,7 @@ class ClientInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     tags: tuple[str, ...] = ()
     kind: str = ""
     client_type: str = ""
+    client_id: str = ""
 
 
 class Advisory(Struct, frozen=True, kw_only=True):

@@ -32,7 +32,13 @@ _TRAFFIC: Final = (
     ("sent_bytes", "Message bytes sent", "out_bytes"),
 )
 """The traffic counters: metric name suffix, help text and JSON field."""
-_CERTIFICATES: Final = {"cluster": "cluster", "gateway": "gateway", "leaf": "leafnodes", "websocket": "websocket"}
+_CERTIFICATES: Final = {
+    "cluster": "cluster",
+    "gateway": "gateway",
+    "leaf": "leafnodes",
+    "websocket": "websocket",
+    "mqtt": "mqtt",
+}
 
 
 def collect_metrics(views: Views, processes: Iterable[RoleUsage]) -> list[Metric]:
@@ -130,6 +136,21 @@ def _collect_engine(views: Views) -> Iterator[Metric]:
         ("held_output_bytes", "Memory used by output buffered for slow connections.", "stuck_bytes"),
     ):
         yield build_metric("gauge", f"natsfleet_engine_{name}", help_text, [(NO_LABELS, engine[key])])
+
+
+def _collect_mqtt(views: Views) -> Iterator[Metric]:
+    mqtt = views["expvarz"].get("mqtt")
+    if mqtt is None or not views["varz"].get("mqtt"):
+        return
+    connections: list[Row] = [(NO_LABELS, mqtt["connections"])]
+    yield build_metric("gauge", "natsfleet_mqtt_connections", "Current MQTT connections.", connections)
+    received: list[Row] = [({"qos": qos}, mqtt[f"received_qos{qos}"]) for qos in "012"]
+    yield build_metric("counter", "natsfleet_mqtt_received_messages_total", "MQTT messages received, by QoS.", received)
+    for name, help_text in (
+        ("store_failures", "MQTT messages that JetStream rejected, and connections closed because it failed."),
+        ("protocol_errors", "MQTT connections closed for an invalid packet."),
+    ):
+        yield build_metric("counter", f"natsfleet_mqtt_{name}_total", help_text, [(NO_LABELS, mqtt[name])])
 
 
 def _collect_accounts(views: Views) -> Iterator[Metric]:
@@ -247,6 +268,7 @@ COLLECTORS: Final = (
     _collect_server,
     _collect_clients,
     _collect_engine,
+    _collect_mqtt,
     _collect_accounts,
     _collect_routes,
     _collect_gateways,

@@ -44,6 +44,8 @@ class ConnectOptions(Struct, frozen=True, kw_only=True):
     proxy_sig: str = ""
     account: str = ""
     new_account: bool = False
+    mqtt_client: str = ""
+    """The client ID of an MQTT client."""
 
     __repr__ = repr_without("password", "auth_token", "jwt", "sig", "proxy_sig")
 
@@ -112,6 +114,21 @@ def parse_connect_options(arguments: bytes, *, previous: ConnectOptions = DEFAUL
     if b"\\u" in arguments:
         _replace_lone_surrogates(changes)
     return ConnectOptions(**changes) if previous is DEFAULT_CONNECT_OPTIONS else replace(previous, **changes)
+
+
+def parse_mqtt_connect(arguments: bytes, *, operator_mode: bool) -> ConnectOptions:
+    """Parse the JSON that the engine makes of an MQTT CONNECT. The password also serves as token and as JWT."""
+    fields = json.loads(arguments)
+    password = fields["pass"]
+    return ConnectOptions(
+        verbose=False,
+        pedantic=False,
+        user=fields["user"],
+        password=password,
+        auth_token=password,
+        jwt=password if operator_mode else "",
+        mqtt_client=fields["mqtt_client"],
+    )
 
 
 def _reject_constant(name: str) -> NoReturn:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from services.router.auth.jwt_validation import JwtCredentials
     from services.shared.config.options.accounts import AccountClaims, AccountOptions
     from services.shared.config.options.authorization import AuthorizationOptions, CalloutOptions, UserOptions
+    from services.shared.config.options.mqtt import MqttOptions
     from services.shared.config.options.node import Options
     from services.shared.config.options.tls import TlsOptions
     from services.shared.config.options.websocket import WebsocketOptions
@@ -45,7 +46,14 @@ class ListenerKind(Enum):
 
     CLIENT = "client"
     WEBSOCKET = "websocket"
+    MQTT = "mqtt"
+    """Also for MQTT on the WebSocket port."""
     LEAF = "leafnode"
+
+    @property
+    def client_type(self) -> str:
+        """The `type` of its clients in monitoring and events."""
+        return {ListenerKind.CLIENT: "nats", ListenerKind.LEAF: ""}.get(self, self.value)
 
 
 class ConnectionType(Enum):
@@ -66,7 +74,7 @@ class UserKind(Enum):
     PASSWORD = "password"
     NKEY = "nkey"
     SINGLE = "single"
-    """The single user defined directly in an `authorization` or `websocket` block."""
+    """The single user defined directly in an `authorization`, `websocket` or `mqtt` block."""
     TOKEN = "token"
     JWT = "jwt"
     CALLOUT = "callout"
@@ -253,6 +261,8 @@ def _mapped_types(options: Options) -> Iterator[ConnectionType]:
         yield ConnectionType.STANDARD
     if options.websocket is not None and _maps_certificates(options.websocket.tls):
         yield ConnectionType.WEBSOCKET
+    if options.mqtt is not None and _maps_certificates(options.mqtt.tls):
+        yield from (ConnectionType.MQTT, ConnectionType.MQTT_WS)
 
 
 def _maps_certificates(tls: TlsOptions | None) -> bool:
@@ -336,24 +346,24 @@ def _listeners(
         proxy_required=block.proxy_required,
     )
     listeners = {ListenerKind.CLIENT: client}
-    websocket = options.websocket
-    if websocket is not None:
-        websocket_user = _single_user(websocket, proxy_required=block.proxy_required)
-        overrides = websocket_user is not None or bool(websocket.no_auth_user)
-        required = required or overrides
-        listeners[ListenerKind.WEBSOCKET] = ListenerPolicy(
-            auth_required=required,
-            auth_advertised=required,
-            auth_timeout_ns=(websocket.auth_timeout_ns or timeout_ns) if required else None,
-            map_certificates=_maps_certificates(websocket.tls),
-            no_auth_user=websocket.no_auth_user if overrides else client.no_auth_user,
-            single=websocket_user if overrides else single,
+    for kind, own in ((ListenerKind.WEBSOCKET, options.websocket), (ListenerKind.MQTT, options.mqtt)):
+        if own is None:
+            continue
+        own_user = _single_user(own, proxy_required=block.proxy_required)
+        overrides = own_user is not None or bool(own.no_auth_user)
+        listeners[kind] = ListenerPolicy(
+            auth_required=required or overrides,
+            auth_advertised=required or overrides,
+            auth_timeout_ns=(own.auth_timeout_ns or timeout_ns) if required or overrides else None,
+            map_certificates=_maps_certificates(own.tls),
+            no_auth_user=own.no_auth_user if overrides else client.no_auth_user,
+            single=own_user if overrides else single,
             proxy_required=client.proxy_required,
         )
     return listeners
 
 
-def _single_user(block: AuthorizationOptions | WebsocketOptions, *, proxy_required: bool) -> User | None:
+def _single_user(block: AuthorizationOptions | WebsocketOptions | MqttOptions, *, proxy_required: bool) -> User | None:
     if block.token:
         return User(kind=UserKind.TOKEN, name="", secret=block.token, proxy_required=proxy_required)
     if not block.user:

@@ -19,6 +19,7 @@ from services.router.websocket.urls import info_endpoint
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.accounts.restricted_reads import restricted_accounts
 from services.shared.cluster.advertised import STANDALONE, AdvertisedCluster, configured_cluster
+from services.shared.config.options.mqtt import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.operators import needs_resolver_role
 from services.shared.engine.rules import Mappings, compile_mappings
@@ -76,7 +77,7 @@ def compile_router_config(
 ) -> RouterConfig:
     """Compile the options. Raise AuthConfigError or ValueError if they are invalid."""
     directory = compile_directory(options, synthetic_secret=synthetic_secret)
-    intervals = {ListenerKind.CLIENT: options.ping_interval_ns}
+    intervals = {ListenerKind.CLIENT: options.ping_interval_ns, ListenerKind.MQTT: 0}
     websocket = options.websocket
     if websocket is not None and websocket.port:
         intervals[ListenerKind.WEBSOCKET] = websocket.ping_interval_ns or options.ping_interval_ns
@@ -143,6 +144,11 @@ def info_templates(
             jetstream=options.jetstream,
         )
     return templates
+
+
+def enabled_mqtt(options: Options) -> MqttOptions | None:
+    """Return the MQTT options, or None if MQTT is disabled."""
+    return options.mqtt if options.mqtt is not None and options.mqtt.port != 0 else None
 
 
 def enabled_cluster(options: Options) -> ClusterOptions | None:

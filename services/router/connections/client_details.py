@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.router.auth.directory import ListenerKind, UserKind
+from services.router.auth.directory import UserKind
 from services.router.connections.metadata import ConnectionMetadata
 from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.system.events import EventClient
@@ -30,5 +30,6 @@ def describe_client(cid: int, metadata: ConnectionMetadata, *, rtt_ns: int = 0) 
         jwt=metadata.jwt,
         issuer=account if metadata.user_kind is UserKind.NKEY else metadata.issuer,
         tags=metadata.tags,
-        client_type="websocket" if metadata.listener is ListenerKind.WEBSOCKET else "nats",
+        client_type=metadata.listener.client_type or "nats",
+        mqtt_client=metadata.mqtt_client,
     )

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Any, TypeAlias
 
-from services.router.auth.directory import ListenerKind
 from services.router.connections.metadata import PendingClient
 from services.shared.wire.json_text import encode_json
 from services.shared.wire.times import rfc3339
@@ -20,8 +19,8 @@ def encode_client_info(client: PendingClient, *, user: str, server_name: str) ->
     connect_options = client.connect_options
     first = {"start": rfc3339(client.started_ns), "host": client.ip, "id": client.cid}
     named = {"user": user, "name": connect_options.name, "lang": connect_options.lang, "ver": connect_options.version}
-    client_type = "websocket" if client.listener is ListenerKind.WEBSOCKET else "nats"
-    last = {"server": server_name, "kind": "Client", "client_type": client_type}
+    last = {"server": server_name, "kind": "Client", "client_type": client.listener.client_type or "nats"}
+    last["client_id"] = connect_options.mqtt_client
     return _encode_fields(first) + b",", _encode_optional(named), _encode_optional(last)
 
 

@@ -15,7 +15,12 @@ from msgspec.structs import replace
 from services.router.accounts.imports import AccountImports
 from services.router.accounts.permissions import PermissionCache
 from services.router.auth.authenticate import authenticate, authenticate_without_connect, check_connection_limit
-from services.router.auth.connect_options import DEFAULT_CONNECT_OPTIONS, ConnectOptions, parse_connect_options
+from services.router.auth.connect_options import (
+    DEFAULT_CONNECT_OPTIONS,
+    ConnectOptions,
+    parse_connect_options,
+    parse_mqtt_connect,
+)
 from services.router.auth.connect_trace import redact_connect
 from services.router.auth.directory import AuthDirectory, ListenerKind
 from services.router.auth.errors import MalformedConnectError
@@ -107,6 +112,9 @@ UNAUTHENTICATED: Final = Handover(
 )
 """Handover template for a connection that may only send CONNECT."""
 
+MQTT_CONNECT_TIMEOUT_NS: Final = 30_000_000_000
+"""Time for an MQTT client's CONNECT where no authentication timeout applies."""
+
 _PLACEHOLDER_CLIENTS: Final = {
     listener: PendingClient(
         cid=0, listener=listener, connection_type=CONNECTION_TYPES[listener], ip="", port=0, nonce=b"", started_ns=0
@@ -171,12 +179,12 @@ class ConnectHandler:
 
     def engine_listener(self, listener: ListenerKind) -> EngineListener:
         """Return the engine's settings for a plain TCP listener."""
-        config = self.config
+        config, is_mqtt = self.config, listener is ListenerKind.MQTT
         return EngineListener(
             number=LISTENERS_BY_ID.index(listener),
             initial_handover=self._initial_handover(_PLACEHOLDER_CLIENTS[listener]),
-            info=config.templates[listener].initial_parts(),
-            nonce=config.directory.nonce_required,
+            info=(b"", b"") if is_mqtt else config.templates[listener].initial_parts(),
+            nonce=config.directory.nonce_required and not is_mqtt,
         )
 
     def register(self, client: PendingClient) -> Handover:
@@ -190,6 +198,9 @@ class ConnectHandler:
         A client that may skip CONNECT but counts against an account limit or needs an auth callout is reported by the
         engine on its first frame.
         """
+        if client.listener is ListenerKind.MQTT:
+            timeout_ns = self.config.directory.listeners[client.listener].auth_timeout_ns or MQTT_CONNECT_TIMEOUT_NS
+            return replace(UNAUTHENTICATED, cid=client.cid, auth_timeout_ns=timeout_ns, mqtt=True)
         result = authenticate_without_connect(context=client.auth_context, directory=self.config.directory)
         authorized = isinstance(result, Authorized | Delegate)
         if isinstance(result, Authorized) and result.account.max_connections < 0:
@@ -251,9 +262,7 @@ class ConnectHandler:
             prefix = client.log_prefix if metadata is None else log_prefix_from_metadata(cid, metadata)
             self._log.trace(f"{prefix} - <<- [CONNECT {redact_connect(arguments)}]")
         try:
-            connect_options = with_cookies(
-                parse_connect_options(arguments, previous=client.connect_options), client.cookies
-            )
+            connect_options = self._parse_connect(client, arguments)
         except MalformedConnectError as error:
             self._log.error(f"{client.log_prefix} - {error}")
             self._engine.close(cid, CloseReason.PROTOCOL_VIOLATION)
@@ -263,6 +272,11 @@ class ConnectHandler:
             context = replace(context, now_ns=self.wall_ns())
         result = authenticate(connect_options=connect_options, context=context, directory=directory)
         self._proceed(client, connect_options, result, metadata)
+
+    def _parse_connect(self, client: PendingClient, arguments: bytes) -> ConnectOptions:
+        if client.listener is ListenerKind.MQTT:
+            return parse_mqtt_connect(arguments, operator_mode=self.config.directory.operator_mode)
+        return with_cookies(parse_connect_options(arguments, previous=client.connect_options), client.cookies)
 
     def _proceed(
         self,
@@ -384,6 +398,7 @@ class ConnectHandler:
             metadata=encode_metadata(client, connect_options, authorized),
             system=account.is_system,
             auth_timeout_ns=None,
+            mqtt=client.listener is ListenerKind.MQTT,
             client_info=config.client_info(
                 replace(client, connect_options=connect_options), account=account.name, user=authorized.identity.user_id
             ),

@@ -21,13 +21,16 @@ from services.shared.engine.handover import AcceptInfo
 from services.shared.identity.certificates import PeerCertificate
 from services.shared.identity.permissions import Permissions
 from services.shared.telemetry.redaction import repr_without
+from services.shared.wire.quote import quote
 
 CONNECTION_TYPES: Final = {
     ListenerKind.CLIENT: ConnectionType.STANDARD,
     ListenerKind.WEBSOCKET: ConnectionType.WEBSOCKET,
+    ListenerKind.MQTT: ConnectionType.MQTT,
 }
-LISTENERS_BY_ID: Final = (ListenerKind.CLIENT, ListenerKind.WEBSOCKET)
+LISTENERS_BY_ID: Final = (ListenerKind.CLIENT, ListenerKind.WEBSOCKET, ListenerKind.MQTT)
 """Listener kinds, indexed by the engine's listener number."""
+_LOG_KINDS: Final = {ConnectionType.WEBSOCKET: "wid", ConnectionType.MQTT: "mid", ConnectionType.MQTT_WS: "mid_ws"}
 
 
 class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -50,6 +53,7 @@ class ConnectionMetadata(Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: str = ""
     lang: str = ""
     version: str = ""
+    mqtt_client: str = ""
     user: str = ""
     """`UserIdentity.user_id`, for monitoring and events."""
     identity: str = ""
@@ -171,7 +175,7 @@ class PendingClient(Struct, frozen=True, kw_only=True):
 
     @property
     def log_prefix(self) -> str:
-        return log_prefix(ip=self.ip, port=self.port, cid=self.cid, websocket=self.listener is ListenerKind.WEBSOCKET)
+        return log_prefix(ip=self.ip, port=self.port, cid=self.cid, connection_type=self.connection_type)
 
 
 def client_from_accept(cid: int, accept_info: AcceptInfo) -> PendingClient:
@@ -188,10 +192,10 @@ def client_from_accept(cid: int, accept_info: AcceptInfo) -> PendingClient:
     )
 
 
-def log_prefix(*, ip: str, port: int, cid: int, websocket: bool) -> str:
-    """Format the log prefix `ip:port - cid:n`, using `wid` for WebSocket."""
+def log_prefix(*, ip: str, port: int, cid: int, connection_type: ConnectionType) -> str:
+    """Format the log prefix `ip:port - cid:n`, with another name than `cid` for WebSocket and MQTT."""
     host = f"[{ip}]" if ":" in ip else ip
-    return f"{host}:{port} - {'wid' if websocket else 'cid'}:{cid}"
+    return f"{host}:{port} - {_LOG_KINDS.get(connection_type, 'cid')}:{cid}"
 
 
 def with_cookies(connect_options: ConnectOptions, cookies: CookieCredentials) -> ConnectOptions:
@@ -246,6 +250,7 @@ def _base_metadata(client: PendingClient, connect_options: ConnectOptions) -> Co
         name=connect_options.name,
         lang=connect_options.lang,
         version=connect_options.version,
+        mqtt_client=connect_options.mqtt_client,
         tls_version=client.tls_version,
         tls_cipher=client.tls_cipher,
         tls_first=client.tls_first,
@@ -288,17 +293,19 @@ def client_from_metadata(cid: int, metadata: ConnectionMetadata) -> PendingClien
             name=metadata.name,
             lang=metadata.lang,
             version=metadata.version,
+            mqtt_client=metadata.mqtt_client,
         ),
     )
 
 
 def log_prefix_from_metadata(cid: int, metadata: ConnectionMetadata) -> str:
     """Format an authenticated connection's log prefix, including its client name and identity."""
-    websocket = metadata.listener is ListenerKind.WEBSOCKET
-    prefix = log_prefix(ip=metadata.ip, port=metadata.port, cid=cid, websocket=websocket)
+    prefix = log_prefix(ip=metadata.ip, port=metadata.port, cid=cid, connection_type=metadata.connection_type)
     label = client_label(metadata.version, metadata.lang, metadata.name)
     if label:
         prefix += f' - "{label}"'
+    if metadata.mqtt_client:
+        prefix += f" - {quote(metadata.mqtt_client)}"
     if metadata.identity:
         prefix += f' - "{metadata.account}/{metadata.identity}"'
     return prefix

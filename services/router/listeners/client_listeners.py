@@ -1,4 +1,4 @@
-"""Client and WebSocket listeners.
+"""Client, WebSocket and MQTT listeners.
 
 The engine accepts plain connections; the control plane accepts those that need a handshake.
 
@@ -77,7 +77,8 @@ class ClientListeners:
         """Build the handshakers and load certificates without applying anything. Raise ValueError on failure."""
         handshakers: dict[ListenerKind, Handshaker | None] = {}
         for listener in self._sockets:
-            if listener is ListenerKind.CLIENT and engine_accepts_clients(options):
+            is_plain_mqtt = listener is ListenerKind.MQTT and options.mqtt is not None and options.mqtt.tls is None
+            if is_plain_mqtt or (listener is ListenerKind.CLIENT and engine_accepts_clients(options)):
                 handshakers[listener] = None
                 continue
             # Lazy import: not needed for plain listeners.

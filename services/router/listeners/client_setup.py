@@ -142,7 +142,9 @@ class ClientSetup:
         )
 
     def initial_info(self, client: PendingClient) -> bytes:
-        """Encode the client's first INFO."""
+        """Encode the client's first INFO. An MQTT client gets none."""
+        if client.listener is ListenerKind.MQTT:
+            return b""
         template = self._connect_handler.config.templates[client.listener]
         return template.initial(
             client_id=client.cid, client_ip=client.ip, nonce=client.nonce, inside_tls=client.tls_first

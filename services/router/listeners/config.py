@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from services.router.auth.directory import ListenerKind
+from services.router.config.compiler import enabled_mqtt
 from services.router.listeners.handshaker import ListenerConfig
 from services.router.listeners.tls_handshake import TlsListenerConfig
 from services.router.listeners.tls_mode import TLS_FIRST, TlsMode, tls_mode
@@ -24,6 +25,15 @@ def compile_listener_config(options: Options, listener: ListenerKind, checks: Ch
             max_payload_bytes=options.max_payload_bytes,
             proxied=options.proxy_protocol,
         )
+    if listener is ListenerKind.MQTT:
+        mode = TlsMode(plaintext_allowed=True) if options.allow_non_tls else TLS_FIRST
+        tls = options.mqtt.tls if options.mqtt is not None else None
+        return ListenerConfig(
+            listener=listener,
+            tls=None if tls is None else _listener_tls(tls, mode, checks("Client", tls)),
+            upgrade=None,
+            max_payload_bytes=options.max_payload_bytes,
+        )
     websocket = options.websocket
     assert websocket is not None, "a WebSocket listener requires a websocket block"
     tls_config = (
@@ -32,7 +42,9 @@ def compile_listener_config(options: Options, listener: ListenerKind, checks: Ch
         else _listener_tls(websocket.tls, TLS_FIRST, checks("Client", websocket.tls))
     )
     leafnodes = options.leafnodes is not None and options.leafnodes.port != 0
-    rules = upgrade_rules(websocket, tls=tls_config is not None, leafnodes=leafnodes)
+    rules = upgrade_rules(
+        websocket, tls=tls_config is not None, leafnodes=leafnodes, mqtt=enabled_mqtt(options) is not None
+    )
     return ListenerConfig(listener=listener, tls=tls_config, upgrade=rules, max_payload_bytes=options.max_payload_bytes)
 
 

@@ -14,7 +14,7 @@ import trio
 from msgspec import Struct
 from msgspec.structs import replace
 
-from services.router.auth.directory import ListenerKind
+from services.router.auth.directory import ConnectionType, ListenerKind
 from services.router.auth.nonces import NONCE_ENTROPY_BYTES
 from services.router.connections.metadata import PendingClient
 from services.router.listeners.client_setup import PLAIN, ClientSetup
@@ -89,7 +89,8 @@ class Handshaker:
         if isinstance(result, Plaintext):
             self._setup.hand_over(connection, client, info_line=b"", received=result.received)
             return
-        layers = replace(self._setup.tls_layers(result.session, client.listener), tls_first=not result.info_sent)
+        tls_first = not result.info_sent and client.listener is ListenerKind.CLIENT
+        layers = replace(self._setup.tls_layers(result.session, client.listener), tls_first=tls_first)
         client = self._setup.apply_layers(client, layers)
         if self._log.debug_enabled:
             self._log.debug(f"{client.log_prefix} - TLS handshake complete")
@@ -108,18 +109,20 @@ class Handshaker:
 
     async def _handle_websocket(self, connection: socket.socket, rules: UpgradeRules, ip: str, port: int) -> None:
         client = self._create_client(ip, port)
-        layers, session = PLAIN, None
+        session = None
         if self.config.tls is not None:
             secured = await self._negotiate_tls(connection, client, b"")
             if not isinstance(secured, TlsEstablished):
                 return
             session = secured.session
-            layers = self._setup.tls_layers(session, client.listener)
         stream = trio.socket.from_stdlib_socket(connection)
         outcome = await upgrade(stream if session is None else SecureStream(stream, session), rules)
         if isinstance(outcome, str):
             self._log.error(f"{client.log_prefix} - websocket handshake error: {outcome}")
             return
+        if outcome.kind is UpgradeKind.MQTT:
+            client = replace(client, listener=ListenerKind.MQTT, connection_type=ConnectionType.MQTT_WS)
+        layers = PLAIN if session is None else self._setup.tls_layers(session, client.listener)
         websocket = _websocket_layer(outcome, max_payload_bytes=self.config.max_payload_bytes)
         layers = replace(layers, websocket=websocket, cookies=outcome.cookies, client_ip=outcome.client_ip)
         client = self._setup.apply_layers(client, layers)
@@ -153,7 +156,7 @@ class Handshaker:
             if result.text:
                 write = self._log.error if result.level == "ERR" else self._log.debug
                 write(f"{client.log_prefix} - {result.text}")
-            if client.listener is ListenerKind.CLIENT:
+            if client.listener is not ListenerKind.WEBSOCKET:
                 self._setup.record_failure(client, result.reason, now_ns=time.time_ns())
             return None
         return result

@@ -13,6 +13,7 @@ from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,
+    MQTT_LISTENER,
     NATS_LISTENER,
     WEBSOCKET_LISTENER,
 )
@@ -24,6 +25,8 @@ def certificate_expiries(options: Options) -> dict[str, int]:
     blocks = {NATS_LISTENER: options.tls}
     if websocket is not None and websocket.port and not websocket.no_tls:
         blocks[WEBSOCKET_LISTENER] = websocket.tls
+    if options.mqtt is not None and options.mqtt.port:
+        blocks[MQTT_LISTENER] = options.mqtt.tls
     if options.cluster is not None and options.cluster.port:
         blocks[CLUSTER_LISTENER] = options.cluster.tls
     if options.gateway is not None and options.gateway.port:

@@ -38,7 +38,12 @@ OPTION_TYPES: Final = {
 }
 """Request options and their Go types."""
 
-_TYPES: Final = {ConnectionType.STANDARD: "nats", ConnectionType.WEBSOCKET: "websocket"}
+_TYPES: Final = {
+    ConnectionType.STANDARD: "nats",
+    ConnectionType.WEBSOCKET: "websocket",
+    ConnectionType.MQTT: "mqtt",
+    ConnectionType.MQTT_WS: "mqtt",
+}
 _GLOBAL_ACCOUNT: Final = "$G"
 
 
@@ -157,8 +162,8 @@ def select(
         selected, limit = [row for row in selected if row.view.cid == cid], 1
     if user := options.get("user", ""):
         selected = [row for row in selected if row.metadata.user == user]
-    if options.get("mqtt_client"):
-        selected = []  # MQTT is not supported
+    if mqtt_client := options.get("mqtt_client", ""):
+        selected = [row for row in selected if row.metadata.mqtt_client == mqtt_client]
     key, descending = _SORTS[options.get("sort", "")]
     selected.sort(key=lambda row: row.view.cid)
     selected.sort(key=lambda row: key(row, clock), reverse=descending)
@@ -275,6 +280,8 @@ def _connection(
         result["name_tag"] = metadata.account_name or metadata.account
         if metadata.tags:
             result["tags"] = list(metadata.tags)
+    if metadata.mqtt_client:
+        result["mqtt_client"] = metadata.mqtt_client
     if metadata.proxy_key:
         result["proxy"] = {"key": metadata.proxy_key}
     return result

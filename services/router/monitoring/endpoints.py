@@ -138,7 +138,7 @@ class RouterEndpoints:
             return process.expvarz(
                 memory_bytes=self._usage.memory_bytes(),
                 argv=self._plan.argv,
-                totals=engine.totals(),
+                totals=self._sources.totals(),
                 waiting_events=engine.pending_events(),
                 dropped_events=engine.dropped_events(),
             )

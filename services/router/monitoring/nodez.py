@@ -71,7 +71,7 @@ def file_expiries(options: Options) -> Iterator[Expiry]:
             token = extract_jwt(decode_trimmed_lines(Path(path).expanduser().read_bytes()))
             if expires_s := verify_jwt(token, "user").expires_s:
                 yield Expiry("leafnode_jwt", path, expires_s)
-    blocks = (options, options.cluster, options.gateway, options.leafnodes, options.websocket, *remotes)
+    blocks = (options, options.cluster, options.gateway, options.leafnodes, options.websocket, options.mqtt, *remotes)
     for tls in (block.tls for block in blocks if block is not None and block.tls is not None):
         from cryptography.x509 import load_pem_x509_certificates  # Lazy import: large library.
 

@@ -45,7 +45,8 @@ def expvarz(
     """Render the command line, memory usage and engine counters."""
     engine = {name: totals[name] for name in ENGINE_COUNTERS}
     engine |= {"waiting_events": waiting_events, "dropped_events": dropped_events}
-    return {"memstats": {"Sys": memory_bytes}, "cmdline": list(argv), "engine": engine}
+    mqtt = {name.removeprefix("mqtt_"): count for name, count in totals.items() if name.startswith("mqtt_")}
+    return {"memstats": {"Sys": memory_bytes}, "cmdline": list(argv), "engine": engine, "mqtt": mqtt}
 
 
 def ipqueuesz() -> dict[str, Any]:

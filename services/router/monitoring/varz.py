@@ -13,6 +13,7 @@ from services.shared.accounts.registry import GLOBAL_ACCOUNT
 from services.shared.cluster.advertised import configured_cluster
 from services.shared.config.options.gateway import RemoteGatewayOptions
 from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+from services.shared.config.options.mqtt import MqttOptions
 from services.shared.config.options.node import Options
 from services.shared.config.options.tls import TlsOptions
 from services.shared.config.options.websocket import WebsocketOptions
@@ -22,6 +23,7 @@ from services.shared.process.role_plan import (
     CLUSTER_LISTENER,
     GATEWAY_LISTENER,
     LEAF_LISTENER,
+    MQTT_LISTENER,
     NATS_LISTENER,
     WEBSOCKET_LISTENER,
     Identity,
@@ -185,14 +187,14 @@ def _limits(options: Options) -> dict[str, Any]:
 
 
 def _subsystems(config: ActiveConfig, clusters: RemoteClusters | None) -> dict[str, Any]:
-    websocket = config.options.websocket
+    websocket, mqtt = config.options.websocket, config.options.mqtt
     result = {} if websocket is None or not websocket.port else _websocket(websocket, config)
     leaf = {} if config.options.leafnodes is None else _leaf(config.options.leafnodes, config)
     return {
         "cluster": _cluster(config),
         "gateway": _gateway(config, clusters),
         "leaf": leaf,
-        "mqtt": {},
+        "mqtt": {} if mqtt is None or not mqtt.port else _mqtt(mqtt, config),
         "websocket": result,
     }
 
@@ -307,6 +309,25 @@ def _websocket(options: WebsocketOptions, config: ActiveConfig) -> dict[str, Any
         "same_origin": options.same_origin,
         "allowed_origins": list(options.allowed_origins),
         "compression": options.compression,
+        **_ocsp_peer(tls),
+        "tls_cert_not_after": "" if expiry is None else rfc3339(expiry),
+    }
+    return {name: value for name, value in result.items() if value}
+
+
+def _mqtt(options: MqttOptions, config: ActiveConfig) -> dict[str, object]:
+    expiry, tls = config.certificate_expiries.get(MQTT_LISTENER), options.tls
+    result = {
+        "host": options.host,
+        "port": config.ports.get(MQTT_LISTENER, options.port),
+        "no_auth_user": options.no_auth_user,
+        "auth_timeout": json_seconds(options.auth_timeout_ns or 0),
+        "tls_map": tls is not None and tls.verify_and_map,
+        "tls_timeout": json_seconds((tls or TlsOptions()).timeout_ns),
+        "tls_pinned_certs": list(tls.pinned_certs) if tls is not None else [],
+        "js_domain": options.js_domain,
+        "ack_wait": options.ack_wait_ns,
+        "max_ack_pending": options.max_ack_pending,
         **_ocsp_peer(tls),
         "tls_cert_not_after": "" if expiry is None else rfc3339(expiry),
     }

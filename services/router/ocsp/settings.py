@@ -69,6 +69,8 @@ def _candidates(options: Options) -> Iterator[tuple[LinkKind, TlsOptions | None,
     yield "Client", options.tls, True
     if options.websocket is not None and options.websocket.port and not options.websocket.no_tls:
         yield "Client", options.websocket.tls, True
+    if options.mqtt is not None and options.mqtt.port:
+        yield "Client", options.mqtt.tls, True
     if options.cluster is not None and options.cluster.port:
         yield "Router", options.cluster.tls, True
     if options.gateway is not None and options.gateway.port:

@@ -35,8 +35,7 @@ def callout_errors(options: Options) -> Iterator[str]:
         yield f"Authorization callout account {quote(callout.account)} not valid"
     users = (*options.authorization.users, *(user for account in options.accounts for user in account.users))
     known = {user.nkey or user.user for user in users} | {options.authorization.user}
-    if options.websocket is not None:
-        known.add(options.websocket.user)
+    known |= {block.user for block in (options.websocket, options.mqtt) if block is not None}
     for name in callout.auth_users:
         if not name or name not in known:
             yield f"Authorization callout user {quote(name)} not valid: it is not a configured user"

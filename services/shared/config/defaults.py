@@ -35,6 +35,8 @@ def with_defaults(options: Options) -> Options:
         changed["tls"] = _tls_with_defaults(options.tls)
     if options.websocket is not None and options.websocket.tls is not None:
         changed["websocket"] = replace(options.websocket, tls=_tls_with_defaults(options.websocket.tls))
+    if options.mqtt is not None and options.mqtt.tls is not None:
+        changed["mqtt"] = replace(options.mqtt, tls=_tls_with_defaults(options.mqtt.tls))
     return replace(options, **changed) if changed else options
 
 

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.cluster import ClusterOptions
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions, RemoteOptions
+    from services.shared.config.options.mqtt import MqttOptions
     from services.shared.config.options.websocket import WebsocketOptions
 
 _PORT_MAX: Final = 65_535
@@ -50,6 +51,8 @@ def validate_options(options: Options) -> None:
     _check_restricted_accounts(options)
     if options.websocket is not None and options.websocket.port:
         _check_websocket(options.websocket, options)
+    if options.mqtt is not None and options.mqtt.port:
+        _check_mqtt(options.mqtt, options)
     if options.cluster is not None:
         _check_cluster(options.cluster)
         _check_pinned_accounts(options.cluster, "" if options.no_system_account else options.system_account or "$SYS")
@@ -174,16 +177,35 @@ def _check_restricted_accounts(options: Options) -> None:
             raise ValidationError(f"fleet restrict_reads needs public account keys in operator mode, got {quote(name)}")
 
 
+def _check_listener_auth(name: str, block: WebsocketOptions | MqttOptions, options: Options) -> None:
+    _check_no_auth_user(block.no_auth_user, options)
+    if any(configured_users(options)):
+        for option, value in (("username", block.user), ("token", block.token)):
+            if value:
+                raise ValidationError(f"{name} authentication {option} not compatible with presence of users/nkeys")
+
+
+def _check_mqtt(mqtt: MqttOptions, options: Options) -> None:
+    is_clustered = any(block is not None and block.port for block in (options.cluster, options.gateway))
+    if is_clustered and not options.server_name:
+        raise ValidationError("mqtt requires server name to be explicitly set")
+    _check_listener_auth("mqtt", mqtt, options)
+    for name, value_ns in (("ack wait", mqtt.ack_wait_ns), ("JS API timeout", mqtt.js_api_timeout_ns)):
+        if value_ns < 0:
+            raise ValidationError(f"{name} must be a positive value")
+    has_leafnodes = options.leafnodes is not None and bool(options.leafnodes.port or options.leafnodes.remotes)
+    if options.jetstream is None and not is_clustered and not has_leafnodes:
+        raise ValidationError("mqtt requires JetStream to be enabled if running in standalone mode")
+    if _NOT_IN_DOMAINS.search(mqtt.js_domain):
+        raise ValidationError("mqtt js_domain: invalid domain name: may not contain ., * or >")
+
+
 def _check_websocket(websocket: WebsocketOptions, options: Options) -> None:
     if websocket.tls is None and not websocket.no_tls:
         raise ValidationError("websocket requires TLS configuration")
     for origin in websocket.allowed_origins:
         _check_origin(origin)
-    _check_no_auth_user(websocket.no_auth_user, options)
-    if any(configured_users(options)):
-        for option, value in (("username", websocket.user), ("token", websocket.token)):
-            if value:
-                raise ValidationError(f"websocket authentication {option} not compatible with presence of users/nkeys")
+    _check_listener_auth("websocket", websocket, options)
     if websocket.jwt_cookie and not options.operators.enabled:
         raise ValidationError(
             "trusted operators or trusted keys configuration is required for JWT authentication via cookie "
@@ -376,6 +398,8 @@ def _check_ports(options: Options) -> None:
     ports.append(("prof_port", options.profiling_port))
     if options.websocket is not None:
         ports.append(("websocket port", options.websocket.port))
+    if options.mqtt is not None:
+        ports.append(("mqtt port", options.mqtt.port))
     if options.cluster is not None:
         ports.append(("cluster port", options.cluster.port))
     if options.leafnodes is not None:

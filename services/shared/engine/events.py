@@ -267,6 +267,53 @@ class ProtocolTrace(_Tagged, frozen=True):
     payload: bytes | None
 
 
+class MqttSessionRequested(_Tagged, frozen=True):
+    """An MQTT client was authenticated. `MqttSessionEnded` always follows. `will` is opaque, and empty for none."""
+
+    cid: int
+    account: int
+    client_id: str
+    clean_start: bool
+    expiry_s: int
+    will: bytes
+    will_delay_s: int
+
+
+class RequestedSubscription(NamedTuple):
+    """A valid and permitted topic filter. `options` is the options byte of SUBSCRIBE, with the granted QoS."""
+
+    filter: str
+    options: int
+    identifier: int
+    subjects: tuple[str, ...]
+    is_shared: bool
+
+
+class MqttSubscribeReceived(_Tagged, frozen=True):
+    """An MQTT client sent SUBSCRIBE. Its input is paused until the change is applied."""
+
+    cid: int
+    subscriptions: list[RequestedSubscription]
+
+
+class MqttUnsubscribeReceived(_Tagged, frozen=True):
+    """An MQTT client sent UNSUBSCRIBE. Its input is paused until the change is applied."""
+
+    cid: int
+    filters: list[str]
+
+
+class MqttSessionEnded(_Tagged, frozen=True):
+    """An MQTT connection has closed and its last writes have ended. `expiry_s` is set if DISCONNECT changed it."""
+
+    cid: int
+    publishes_will: bool
+    expiry_s: int | None
+    failure: str
+
+
+MqttEvent: TypeAlias = MqttSessionRequested | MqttSubscribeReceived | MqttUnsubscribeReceived | MqttSessionEnded
+
 Event: TypeAlias = (
     ConnectionAccepted
     | ConnectReceived
@@ -285,6 +332,7 @@ Event: TypeAlias = (
     | InterestChanged
     | SlowConsumer
     | ProtocolTrace
+    | MqttEvent
 )
 
 _TYPES: Final[dict[object, type[Event]]] = {kind.__struct_config__.tag: kind for kind in get_args(Event)}

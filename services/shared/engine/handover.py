@@ -61,7 +61,7 @@ class Handover(Struct, frozen=True, kw_only=True):
 
     If `auth_timeout_ns` is None, the connection is already authenticated. Otherwise only CONNECT is accepted, within
     that time (0 for no limit). With `connect_optional`, any other first frame raises a `ConnectReceived` event with
-    empty arguments. `client_info` is shared with imported services, unless it is None.
+    empty arguments. `client_info` is shared with imported services, unless it is None. With `mqtt`, a client speaks MQTT.
 
     `kind` is the type of peer. A `link` is another process of this node and is hidden from monitoring. A `route` has
     completed its handshake. `jetstream`, `router` and `sibling` are role links that use the route protocol.
@@ -100,6 +100,7 @@ class Handover(Struct, frozen=True, kw_only=True):
     interest_only: bool = False
     jetstream: bool = False
     natsfleet: bool = False
+    mqtt: bool = False
     timeouts: TimeoutOverrides = DEFAULT_TIMEOUTS
 
     def as_mapping(self) -> dict[str, object]:

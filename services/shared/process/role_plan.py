@@ -20,6 +20,7 @@ JETSTREAM_ROLE: Final = "jetstream_node"
 
 NATS_LISTENER: Final = "nats"
 WEBSOCKET_LISTENER: Final = "websocket"
+MQTT_LISTENER: Final = "mqtt"
 CLUSTER_LISTENER: Final = "cluster"
 GATEWAY_LISTENER: Final = "gateway"
 LEAF_LISTENER: Final = "leafnodes"

@@ -81,6 +81,7 @@ class EventClient(Struct, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     kind: str = "Client"
     client_type: str = ""
+    mqtt_client: str = ""
     nonce: str = ""
 
     __repr__ = repr_without("jwt")
@@ -104,6 +105,7 @@ class EventClient(Struct, frozen=True, kw_only=True):
             "tags": list(self.tags),
             "kind": self.kind,
             "client_type": self.client_type,
+            "client_id": self.mqtt_client,
             "nonce": self.nonce,
         }
         return {name: value for name, value in values.items() if value}

@@ -12,6 +12,7 @@ from services.shared.process.role_plan import (
     GATEWAY_LISTENER,
     LEAF_LISTENER,
     MONITORING_LISTENER,
+    MQTT_LISTENER,
     NATS_LISTENER,
     PROFILE_LISTENER,
     WEBSOCKET_LISTENER,
@@ -97,6 +98,8 @@ def ready_lines(options: Options, plan: NodePlan, *, addresses: Mapping[str, str
             yield "INF", f"Listening for websocket clients on {listener.scheme}://{address}"
             if listener.scheme == "ws":
                 yield "WRN", "Websocket not configured with TLS. DO NOT USE IN PRODUCTION!"
+        elif listener.name == MQTT_LISTENER:
+            yield "INF", f"Listening for MQTT clients on {listener.scheme}://{address}"
         elif listener.name == ACCOUNT_SERVER_LISTENER:
             yield "INF", f"Listening for account JWT requests on {listener.scheme}://{address}/jwt/v1"
         elif listener.name == LEAF_LISTENER:

@@ -19,6 +19,7 @@ from services.shared.process.role_plan import (
     GATEWAY_LISTENER,
     LEAF_LISTENER,
     MONITORING_LISTENER,
+    MQTT_LISTENER,
     NATS_LISTENER,
     PROFILE_LISTENER,
     ROUTER_ROLE,
@@ -58,6 +59,8 @@ class ListenerSpec(Struct, frozen=True, kw_only=True):
                 return f"Can't start the account server: {reason}"
             case "websocket":
                 return f"Unable to listen for websocket connections: {reason}"
+            case "mqtt":
+                return f"Unable to listen for MQTT connections: {reason}"
             case "cluster":
                 return f"Error listening on router port: {max(self.port, 0)} - {reason}"
             case "gateway":
@@ -110,7 +113,7 @@ def _expand_instances(role: RoleSpec, options: Options) -> tuple[RoleSpec, ...]:
         return (role,)
     # Leafnodes may connect to the WebSocket port, and only the first router accepts them.
     accepts_leafnodes = options.leafnodes is not None and options.leafnodes.port != 0
-    shared = (NATS_LISTENER,) if accepts_leafnodes else (NATS_LISTENER, WEBSOCKET_LISTENER)
+    shared = (NATS_LISTENER, MQTT_LISTENER, *(() if accepts_leafnodes else (WEBSOCKET_LISTENER,)))
     additional = (
         replace(role, name=f"{role.name}-{number}", comm=f"{role.comm}-{number}", listeners=shared, number=number)
         for number in range(2, options.fleet.routers + 1)
@@ -191,6 +194,13 @@ def _plan_listeners(options: Options) -> list[ListenerSpec]:
                 port=websocket.port,
                 scheme=scheme,
                 listen_options=listen_options,
+            )
+        )
+    if (mqtt := options.mqtt) is not None and mqtt.port != 0:
+        scheme = "mqtt" if mqtt.tls is None else "tls"
+        listeners.append(
+            ListenerSpec(
+                name=MQTT_LISTENER, host=mqtt.host, port=mqtt.port, scheme=scheme, listen_options=listen_options
             )
         )
     cluster = options.cluster

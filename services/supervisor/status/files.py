@@ -119,7 +119,7 @@ class StatusFiles:
             self._log.write("ERR", f"Error writing the readiness record of role {role}: {error}")
 
 
-_PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket", "account_server")
+_PORTS_ORDER = ("nats", "monitoring", "cluster", "profile", "websocket", "mqtt", "account_server")
 
 
 def _format_os_error(operation: str, error: OSError) -> str:

@@ -36,6 +36,7 @@ class _ClientInfo(Struct, frozen=True, kw_only=True, omit_defaults=True):
     name_tag: str = ""
     kind: str
     type: str = ""
+    mqtt_id: str = ""
     nonce: str = ""
 
 
@@ -109,7 +110,6 @@ def encode_request(
 
 def _client_info(login: Delegate) -> _ClientInfo:
     context, sentinel = login.context, login.sentinel
-    client_types = {ListenerKind.CLIENT: "nats", ListenerKind.WEBSOCKET: "websocket", ListenerKind.LEAF: ""}
     return _ClientInfo(
         host=context.remote_ip,
         id=context.cid,
@@ -118,6 +118,7 @@ def _client_info(login: Delegate) -> _ClientInfo:
         tags=() if sentinel is None else sentinel.tags,
         name_tag="" if sentinel is None else sentinel.name,
         kind="Leafnode" if context.listener is ListenerKind.LEAF else "Client",
-        type=client_types[context.listener],
+        type=context.listener.client_type,
+        mqtt_id=login.connect_options.mqtt_client,
         nonce=context.nonce.decode() if login.connect_options.sig else "",
     )

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.jetstream import JetStreamOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.mappings import SubjectMapping
+    from services.shared.config.options.mqtt import MqttOptions
     from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
     from services.shared.config.options.websocket import WebsocketOptions
 
@@ -160,6 +161,7 @@ class Options(Struct, frozen=True, kw_only=True):
     ocsp: OcspOptions | None = None
     ocsp_cache: OcspCacheOptions | None = None
     websocket: WebsocketOptions | None = None
+    mqtt: MqttOptions | None = None
     cluster: ClusterOptions | None = None
     proxies: ProxiesOptions | None = None
     leafnodes: LeafnodesOptions | None = None

@@ -66,6 +66,11 @@ def diff_options(*, old: Options, new: Options) -> ReloadRejected | ReloadAccept
         return rejection
     if _websocket_without_files(old.websocket) != _websocket_without_files(new.websocket):
         return _reject("Websocket", _format_websocket(old.websocket), _format_websocket(new.websocket))
+    if old.mqtt != new.mqtt:
+        from services.shared.config.reload.mqtt import check_mqtt_reload
+
+        if reason := check_mqtt_reload(old.mqtt, new.mqtt):
+            return ReloadRejected(reason=reason)
     rejection = _check_cluster(old.cluster, new)
     if rejection is not None:
         return rejection
@@ -145,6 +150,8 @@ def _keep_random_ports(old: Options, new: Options) -> Options:
     if new.websocket is not None and new.websocket.port == -1:
         port = old.websocket.port if old.websocket is not None else 0
         new = replace(new, websocket=replace(new.websocket, port=port))
+    if new.mqtt is not None and new.mqtt.port == -1:
+        new = replace(new, mqtt=replace(new.mqtt, port=old.mqtt.port if old.mqtt is not None else 0))
     return new
 
 
@@ -341,6 +348,10 @@ def _log_lines(old: Options, new: Options) -> Iterator[str]:
         from services.shared.config.reload.leafnodes import leafnode_lines
 
         yield from leafnode_lines(old.leafnodes, new.leafnodes)
+    if new.mqtt is not None and old.mqtt != new.mqtt:
+        from services.shared.config.reload.mqtt import mqtt_lines
+
+        yield from mqtt_lines(old.mqtt, new.mqtt)
     yield from _changed(old, new, _FILE_LINES)
     if (old.cluster or _NO_CLUSTER).routes != (new.cluster or _NO_CLUSTER).routes:
         yield "Reloaded: cluster routes"

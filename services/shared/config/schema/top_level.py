@@ -27,7 +27,6 @@ from services.shared.config.schema.rules import (
     read_block,
     string,
     table,
-    unknown_field,
     write_timeout,
 )
 from services.shared.config.schema.tuning import ignored, parse_feature_flags
@@ -43,6 +42,7 @@ if TYPE_CHECKING:
     from services.shared.config.options.gateway import GatewayOptions
     from services.shared.config.options.leafnodes import LeafnodesOptions
     from services.shared.config.options.mappings import SubjectMapping
+    from services.shared.config.options.mqtt import MqttOptions
     from services.shared.config.options.tls import OcspCacheOptions, OcspOptions, TlsOptions
     from services.shared.config.options.websocket import WebsocketOptions
 
@@ -58,7 +58,7 @@ def build_options(
     if not config:
         diagnostics.warn_empty(file)
     context = SchemaContext(diagnostics=diagnostics, read_file=read_file)
-    fields = read_block(config, _RULES, context, unknown=_unknown)
+    fields = read_block(config, _RULES, context)
     options = apply_fields(base, fields | {"ignored_options": tuple(dict.fromkeys(context.ignored_options))})
     if options.operators.enabled:
         from services.shared.config.jwt.operator_claims import with_operator_defaults
@@ -67,13 +67,6 @@ def build_options(
 
         options = with_trusted_accounts(with_pushed_accounts(with_operator_defaults(options), read_stored_jwts))
     return options, diagnostics
-
-
-def _unknown(entry: Entry) -> None:
-    from services.shared.config.schema.unsupported import reject_unsupported
-
-    reject_unsupported("top level", entry)
-    unknown_field(entry)
 
 
 # Block schemas are imported lazily to keep startup fast.
@@ -191,6 +184,12 @@ def _websocket(entry: Entry) -> WebsocketOptions:
     from services.shared.config.schema.websocket import parse_websocket
 
     return parse_websocket(entry)
+
+
+def _mqtt(entry: Entry) -> MqttOptions:
+    from services.shared.config.schema.mqtt import parse_mqtt
+
+    return parse_mqtt(entry)
 
 
 # Converters for top-level options.
@@ -341,6 +340,7 @@ _RULES: Final = {
         ("ocsp_cache", "ocsp_cache", _ocsp_cache),
         ("allow_non_tls", "allow_non_tls", boolean),
         ("websocket ws", "websocket", _websocket),
+        ("mqtt", "mqtt", _mqtt),
         ("cluster", "cluster", _cluster),
         ("proxies", "proxies", _proxies),
         ("leafnodes leaf", "leafnodes", _leafnodes),

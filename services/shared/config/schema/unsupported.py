@@ -19,7 +19,6 @@ class Unsupported(NamedTuple):
 
 _WINDOWS: Final = "use cert_file and key_file instead of the Windows certificate store"
 
-_TOP_LEVEL: Final = (("mqtt", Unsupported("MQTT is not implemented")),)
 _JETSTREAM: Final = (("tpm", Unsupported("TPM key storage is not implemented")),)
 _REMOTE_PROXY: Final = (("tls", Unsupported("use a plain http proxy")),)
 _TLS: Final = (("cert_store cert_match_by cert_match cert_match_skip_invalid ca_certs_match", Unsupported(_WINDOWS)),)
@@ -27,7 +26,6 @@ _TLS: Final = (("cert_store cert_match_by cert_match cert_match_skip_invalid ca_
 UNSUPPORTED: Final = {
     block: {name: row for names, row in rows for name in names.split()}
     for block, rows in (
-        ("top level", _TOP_LEVEL),
         ("jetstream", _JETSTREAM),
         ("tls", _TLS),
         ("remote proxy", _REMOTE_PROXY),

@@ -6,18 +6,15 @@ from typing import Final
 
 from services.shared.config.errors import OptionError
 from services.shared.config.nested_fields import apply_fields
-from services.shared.config.options.authorization import AuthorizationOptions
 from services.shared.config.options.websocket import WebsocketOptions
+from services.shared.config.schema.listener import authorization, listen, listen_host
 from services.shared.config.schema.rules import (
     Entry,
-    as_map,
     boolean,
     duration,
     go_type,
-    host_port,
     integer,
     read_block,
-    seconds_or_duration,
     string,
     table,
 )
@@ -25,23 +22,12 @@ from services.shared.config.schema.tls import parse_tls
 from services.shared.config.syntax.parser import Value
 from services.shared.config.units import SECOND, DurationError, parse_duration_ns
 
-DEFAULT_HOST: Final = "0.0.0.0"
-
 
 def parse_websocket(entry: Entry) -> WebsocketOptions:
     """Parse the block. Port 0 disables the listener."""
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"Expected websocket to be a map, got {go_type(entry.value.data)}")
     return apply_fields(WebsocketOptions(), read_block(entry.value.data, _RULES, entry.context))
-
-
-def _listen(entry: Entry) -> dict[str, object]:
-    host, port = host_port(entry)
-    return {"host": host or DEFAULT_HOST, "port": port}
-
-
-def _host(entry: Entry) -> str:
-    return string(entry) or DEFAULT_HOST
 
 
 def _allowed_origins(entry: Entry) -> tuple[str, ...]:
@@ -74,21 +60,6 @@ def _handshake_timeout(entry: Entry) -> int:
         raise entry.error(str(error)) from None
 
 
-def _authorization(entry: Entry) -> dict[str, object]:
-    fields = read_block(as_map(entry.value), _AUTHORIZATION_RULES, entry.context)
-    options = apply_fields(AuthorizationOptions(), fields)
-    return {
-        "user": options.user,
-        "password": options.password,
-        "token": options.token,
-        "auth_timeout_ns": options.timeout_ns,
-    }
-
-
-def _timeout(entry: Entry) -> int:
-    return seconds_or_duration(entry, block_name="authorization")
-
-
 def _headers(entry: Entry) -> dict[str, object]:
     if not isinstance(entry.value.data, dict):
         raise entry.error(f"error parsing headers: unsupported type {go_type(entry.value.data)}")
@@ -101,8 +72,8 @@ def _headers(entry: Entry) -> dict[str, object]:
 
 
 _RULES: Final = table(
-    ("listen", "*", _listen),
-    ("host net", "host", _host),
+    ("listen", "*", listen),
+    ("host net", "host", listen_host),
     ("port", "port", integer),
     ("advertise", "advertise", string),
     ("no_tls", "no_tls", boolean),
@@ -116,13 +87,7 @@ _RULES: Final = table(
     ("user_cookie", "user_cookie", string),
     ("pass_cookie", "pass_cookie", string),
     ("token_cookie", "token_cookie", string),
-    ("authorization authentication", "*", _authorization),
+    ("authorization authentication", "*", authorization),
     ("headers", "*", _headers),
     ("ping_interval", "ping_interval_ns", duration),
-)
-_AUTHORIZATION_RULES: Final = table(
-    ("user username", "user", string),
-    ("password pass", "password", string),
-    ("token", "token", string),
-    ("timeout", "timeout_ns", _timeout),
 )

@@ -14,7 +14,9 @@ from services.shared.config.schema import (
     cluster,
     gateway,
     jetstream,
+    listener,
     mappings,
+    mqtt,
     permissions,
     tls,
     top_level,
@@ -45,7 +47,8 @@ SUPPORTED: dict[str, Mapping[str, Rule]] = {
     "jetstream limits": jetstream._LIMIT_RULES,
     "account jetstream": jetstream._ACCOUNT_RULES,
     "websocket": websocket._RULES,
-    "websocket authorization": websocket._AUTHORIZATION_RULES,
+    "websocket authorization": listener._AUTHORIZATION_RULES,
+    "mqtt": mqtt._RULES,
 }
 NATSFLEET_ONLY = {"fleet"}
 
@@ -59,7 +62,7 @@ def test_tables_match_nats_server_options(block: str) -> None:
     )
 
 
-@pytest.mark.parametrize("name", sorted(UNSUPPORTED["top level"]))
+@pytest.mark.parametrize("name", sorted(UNSUPPORTED["jetstream"]))
 def test_unsupported_error_has_name_and_position(name: str) -> None:
     with pytest.raises(InvalidOptionsError, match=rf'^node.conf:2:1: option "{name}" is not supported yet: \w.*\n$'):
-        load(f"port: -1\n{name.title()}: x1")
+        load(f"jetstream {{\n{name.title()}: x1 }}")

@@ -1,0 +1,93 @@
+"""The MQTT streams of one account, and what its sessions share."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+import trio
+
+from services.router.mqtt.client import Client
+from services.router.mqtt.consumers import Consumers
+from services.router.mqtt.errors import StoreError
+from services.router.mqtt.locks import SessionLocks
+from services.router.mqtt.ownership import Ownership
+from services.router.mqtt.records import State
+from services.router.mqtt.settings import Settings
+from services.router.mqtt.store import SessionStore
+from services.router.mqtt.streams import open_streams
+from services.router.mqtt.sweeper import Sweeper
+from services.shared.engine.mqtt import MqttEngine
+from services.shared.telemetry.log import Logger
+from services.shared.wire.quote import quote
+
+WARNING_INTERVAL_S: Final = 60.0
+
+
+class _Opening:
+    """An attempt to open the streams, which all waiting connections share."""
+
+    def __init__(self) -> None:
+        self.done = trio.Event()
+        self.error = ""
+
+
+class Account:
+    def __init__(
+        self,
+        engine: MqttEngine,
+        *,
+        number: int,
+        name: str,
+        router_id: str,
+        settings: Settings,
+        publish_will: Callable[[State], Awaitable[None]],
+        log: Logger,
+    ) -> None:
+        engine.open_store(number, api_prefix=settings.api_prefix, domain="")
+        self.number = number
+        self.name = name
+        self.domain = ""
+        self.client = Client(engine, account=number, router_id=router_id, settings=settings)
+        self.store = SessionStore(self.client)
+        self.consumers = Consumers(self.client, self.store)
+        self.locks = SessionLocks()
+        self.ownership = Ownership(
+            self.client, self.store, self.consumers, router_id=router_id, publish_will=publish_will
+        )
+        self.sweeper = Sweeper(
+            self.client, self.store, self.ownership, self.locks, router_id=router_id, on_error=self._warn
+        )
+        self._engine = engine
+        self._log = log
+        self._opening: _Opening | None = None
+        self._warned_at = -math.inf
+
+    async def open(self) -> None:
+        """Find or create the streams, unless they are known to exist. Raise StoreError on failure."""
+        if (opening := self._opening) is None:
+            opening = self._opening = _Opening()
+            try:
+                layout = await open_streams(self.client, account=self.name, log=self._log)
+                self.store.prefix, self.domain = layout.prefix, layout.domain
+                self._engine.open_store(self.number, api_prefix=self.client.settings.api_prefix, domain=layout.domain)
+            except StoreError as error:
+                opening.error, self._opening = str(error), None
+            opening.done.set()
+        if not opening.done.is_set():
+            await opening.done.wait()
+        if opening.error:
+            raise StoreError(opening.error)
+
+    def distrust_streams(self) -> None:
+        """Check the streams again for the next connection."""
+        if self._opening is not None and self._opening.done.is_set():
+            self._opening = None
+
+    def _warn(self, error: StoreError) -> None:
+        if trio.current_time() >= self._warned_at + WARNING_INTERVAL_S:
+            self._warned_at = trio.current_time()
+            self._log.warn(
+                f"Cannot check the MQTT sessions of account {quote(self.name)} for wills and expiry: {error}"
+            )

@@ -1,0 +1,92 @@
+"""The consumers behind QoS 1 and 2 subscriptions.
+
+The sessions of a shared subscription have one consumer. Each has a member record, and the last to leave deletes it.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing
+from typing import Final
+
+from services.router.mqtt.client import Client, Response
+from services.router.mqtt.errors import RejectedError
+from services.router.mqtt.records import digest
+from services.router.mqtt.store import MEMBERS, Fence, SessionStore
+from services.router.mqtt.streams import MESSAGES, MESSAGES_PREFIX
+from services.shared.engine.events import RequestedSubscription
+from services.shared.engine.mqtt import Subscription
+from services.shared.wire.jetstream_errors import ErrorCode
+
+SHARED_PREFIX: Final = "shared_"
+_QOS_BITS: Final = 0x03
+_DESCRIPTION_CHARS: Final = 256
+_GONE: Final = (ErrorCode.CONSUMER_NOT_FOUND, ErrorCode.STREAM_NOT_FOUND)
+
+
+def session_of(consumer: str) -> str:
+    """Return the part of a consumer's name that `session_token` gave it."""
+    return consumer.partition("_")[0]
+
+
+def session_token(session_id: int) -> str:
+    return f"{session_id:016x}"
+
+
+class Consumers:
+    def __init__(self, client: Client, store: SessionStore) -> None:
+        self._client = client
+        self._store = store
+
+    def name(self, requested: RequestedSubscription, *, session_id: int, number: int) -> str:
+        """Return the name of a subscription's consumer, or nothing for QoS 0."""
+        if not requested.options & _QOS_BITS:
+            return ""
+        if requested.is_shared:
+            # Acks and deliveries cross leafnodes, so the consumer of another domain must have another name.
+            return SHARED_PREFIX + digest(self._store.prefix + requested.filter)
+        return f"{session_token(session_id)}_{number}"
+
+    async def join(self, subscription: Subscription, *, client_id: str, fence: Fence) -> None:
+        """Make the session a user of the subscription's consumer."""
+        if subscription.is_shared:
+            await self._store.write(_member(subscription, fence), b"member", fence=fence)
+        await self.create(subscription, client_id=client_id)
+
+    async def create(self, subscription: Subscription, *, client_id: str) -> None:
+        """Create the consumer, or update it to the current options."""
+        name, settings = subscription.consumer, self._client.settings
+        owner = "" if subscription.is_shared else f" of MQTT client {client_id[:_DESCRIPTION_CHARS]}"
+        filters = [MESSAGES_PREFIX + subject for subject in subscription.subjects]
+        config = {
+            "durable_name": name,
+            "description": f"Subscription {subscription.filter[:_DESCRIPTION_CHARS]}{owner}",
+            "deliver_subject": f"$MQTT.deliver.{name}",
+            "deliver_group": name if subscription.is_shared else "",
+            "deliver_policy": "new",
+            "ack_policy": "explicit",
+            "ack_wait": settings.ack_wait_ns,
+            "max_ack_pending": settings.max_ack_pending,
+            "mem_storage": settings.consumer_memory_storage,
+            "inactive_threshold": settings.consumer_inactive_threshold_ns,
+            **({"filter_subjects": filters} if len(filters) > 1 else {"filter_subject": filters[0]}),
+        }
+        request = {"stream_name": MESSAGES, "config": config}
+        await self._client.api(f"CONSUMER.CREATE.{MESSAGES}.{name}", request, Response)
+
+    async def leave(self, subscription: Subscription, *, fence: Fence) -> None:
+        """Delete the subscription's consumer, unless other sessions share it."""
+        if subscription.is_shared:
+            await self._store.write(_member(subscription, fence), b"", fence=fence)
+            async with aclosing(self._store.read_all(f"{MEMBERS}{subscription.consumer}.*")) as members:
+                async for member in members:
+                    if member.payload:
+                        return
+        try:
+            await self._client.api(f"CONSUMER.DELETE.{MESSAGES}.{subscription.consumer}", None, Response)
+        except RejectedError as error:
+            if error.err_code not in _GONE:
+                raise
+
+
+def _member(subscription: Subscription, fence: Fence) -> str:
+    return f"{MEMBERS}{subscription.consumer}.{fence.key}"

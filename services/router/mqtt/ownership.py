@@ -1,0 +1,170 @@
+"""Claims a session for a connection, and releases it afterwards: publishes its will and deletes it if it has expired."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from services.router.mqtt.client import Client
+from services.router.mqtt.consumers import Consumers
+from services.router.mqtt.errors import ConflictError, RejectedError
+from services.router.mqtt.records import FORMAT, State, SubscriptionList, decode_record
+from services.router.mqtt.store import IN_FLIGHT, STATE, SUBSCRIPTIONS, Fence, SessionStore
+from services.shared.engine.events import MqttSessionRequested
+
+CLAIM_ATTEMPTS: Final = 10
+EVICTION_TIMEOUT_S: Final = 1.0
+"""Wait for the router that has the session. If it does not respond, the claim fences it."""
+
+
+def wall_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+def router_subject(router_id: str) -> str:
+    """A router responds here once it has released the session whose key is the payload."""
+    return f"$MQTT.router.{router_id}"
+
+
+class Lease(Struct, kw_only=True):
+    """A session that this router owns. `has_details` is false if the state is known to be its only record."""
+
+    key: str
+    seq: int
+    state: State
+    has_details: bool
+
+    @property
+    def fence(self) -> Fence:
+        return Fence(self.key, self.seq)
+
+
+class Claim(NamedTuple):
+    """`rejection` is why the claim of a resumed session could not be stored, or empty."""
+
+    lease: Lease
+    is_resumed: bool
+    rejection: str = ""
+
+
+class Ownership:
+    """The caller holds the session's lock. All methods may raise StoreError."""
+
+    def __init__(
+        self,
+        client: Client,
+        store: SessionStore,
+        consumers: Consumers,
+        *,
+        router_id: str,
+        publish_will: Callable[[State], Awaitable[None]],
+    ) -> None:
+        self._client = client
+        self._store = store
+        self._consumers = consumers
+        self._router_id = router_id
+        self._publish_will = publish_will
+
+    async def claim(self, key: str, request: MqttSessionRequested) -> Claim:
+        """Take the session from any other router, and resume or replace it."""
+        evicted = ""
+        for _ in range(CLAIM_ATTEMPTS):
+            record = await self._store.read(STATE + key)
+            old = decode_record(record.payload, State)
+            if old is not None and old.owner not in ("", self._router_id, evicted):
+                evicted = old.owner
+                await self._client.request(router_subject(evicted), key.encode(), timeout_s=EVICTION_TIMEOUT_S)
+                continue
+            try:
+                return await self._replace(key, request, old, seq=record.seq)
+            except ConflictError:
+                evicted = ""
+        raise ConflictError
+
+    async def _replace(self, key: str, request: MqttSessionRequested, old: State | None, *, seq: int) -> Claim:
+        now_ms = wall_ms()
+        old = old and replace(old, closed_ms=old.closed_ms or now_ms)
+        resumed = None if old is None or request.clean_start or old.is_expired(now_ms) else old
+        state = State(
+            format=FORMAT,
+            client_id=request.client_id,
+            id=resumed.id if resumed else secrets.randbits(63),
+            expiry_s=request.expiry_s,
+            owner=self._router_id,
+            will=request.will,
+            will_id=secrets.randbits(63) if request.will else 0,
+            will_delay_s=request.will_delay_s,
+        )
+        lease = Lease(key=key, seq=seq, state=state, has_details=old is not None)
+        self._store.check_size(msgspec.json.encode(state))
+        try:
+            await self._save(lease)
+        except RejectedError as error:
+            if resumed is None:
+                raise
+            # If JetStream is full, it may be this client's messages that fill it.
+            return Claim(lease, is_resumed=True, rejection=str(error))
+        if old is not None and old.will and (resumed is None or old.is_will_due(now_ms)):
+            await self._publish_will(old)
+        return Claim(lease, is_resumed=resumed is not None)
+
+    async def load_subscriptions(self, lease: Lease) -> SubscriptionList:
+        """Return the session's subscriptions, and remove those that an earlier session of the client ID left."""
+        stored = await self._read_subscriptions(lease) if lease.has_details else None
+        if stored is not None and stored.id == lease.state.id:
+            return stored
+        if stored is not None:
+            await self._delete_details(lease, stored)
+        return SubscriptionList(format=FORMAT, id=lease.state.id)
+
+    async def adopt(self, key: str, *, owner: str) -> Lease | None:
+        """Claim a session without a connection, if `owner` still has it. With no owner, something must be due."""
+        record = await self._store.read(STATE + key)
+        state, now_ms = decode_record(record.payload, State), wall_ms()
+        if (
+            state is None
+            or state.owner != owner
+            or not (owner or state.is_will_due(now_ms) or state.is_expired(now_ms))
+        ):
+            return None
+        state = replace(state, owner=self._router_id, closed_ms=state.closed_ms or now_ms)
+        return Lease(key=key, seq=record.seq, state=state, has_details=True)
+
+    async def release(self, lease: Lease) -> int | None:
+        """Do what is due for a closed session, and give it up. Return when more is due. May be repeated after an error."""
+        now_ms = wall_ms()
+        is_expired = lease.state.is_expired(now_ms)
+        if lease.state.is_will_due(now_ms) or (is_expired and lease.has_details):
+            await self._save(lease)  # fails unless this router still owns the session
+        if lease.state.is_will_due(now_ms):
+            await self._publish_will(lease.state)
+            lease.state = replace(lease.state, will=b"", will_id=0)
+        if not is_expired:
+            await self._store.replace(
+                STATE + lease.key, msgspec.json.encode(replace(lease.state, owner="")), seq=lease.seq
+            )
+            return lease.state.due_ms
+        if lease.has_details:
+            await self._delete_details(lease, await self._read_subscriptions(lease))
+        await self._store.replace(STATE + lease.key, b"", seq=lease.seq)
+        return None
+
+    async def _save(self, lease: Lease) -> None:
+        lease.seq = await self._store.replace(STATE + lease.key, msgspec.json.encode(lease.state), seq=lease.seq)
+
+    async def _read_subscriptions(self, lease: Lease) -> SubscriptionList | None:
+        return decode_record((await self._store.read(SUBSCRIPTIONS + lease.key)).payload, SubscriptionList)
+
+    async def _delete_details(self, lease: Lease, subscriptions: SubscriptionList | None) -> None:
+        for subscription in subscriptions.entries if subscriptions else ():
+            if subscription.consumer:
+                await self._consumers.leave(subscription, fence=lease.fence)
+        await self._store.write(IN_FLIGHT + lease.key, b"", fence=lease.fence)
+        if subscriptions is not None:
+            await self._store.write(SUBSCRIPTIONS + lease.key, b"", fence=lease.fence)

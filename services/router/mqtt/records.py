@@ -1,0 +1,82 @@
+"""The records of a session in the `$MQTT_sessions` stream. docs/formats.md describes them."""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final, TypeVar
+
+import msgspec
+from msgspec import Struct
+
+from services.router.mqtt.errors import StoreError
+from services.shared.engine.mqtt import Subscription
+
+FORMAT: Final = 1
+NEVER_EXPIRES: Final = 0xFFFF_FFFF
+
+
+class State(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Who has a session, and what is due once its connection has closed. Times are Unix milliseconds.
+
+    `id` changes when the client ID gets a new session. `owner` is the ID of the router that has the connection, or that
+    is publishing the will or deleting the session. `closed_ms` is 0 while the client is connected.
+    """
+
+    format: int
+    client_id: str
+    id: int
+    expiry_s: int
+    owner: str = ""
+    closed_ms: int = 0
+    will: bytes = b""
+    will_id: int = 0
+    will_delay_s: int = 0
+
+    @property
+    def due_ms(self) -> int | None:
+        """When the will or the expiry of a closed session is due, whichever is first."""
+        delay_s = min(self.expiry_s, self.will_delay_s) if self.will else self.expiry_s
+        return None if delay_s == NEVER_EXPIRES else self.closed_ms + delay_s * 1000
+
+    def is_will_due(self, now_ms: int) -> bool:
+        return bool(self.will) and self._has_elapsed(min(self.expiry_s, self.will_delay_s), now_ms)
+
+    def is_expired(self, now_ms: int) -> bool:
+        return self._has_elapsed(self.expiry_s, now_ms)
+
+    def _has_elapsed(self, delay_s: int, now_ms: int) -> bool:
+        # Another router's clock may be ahead of this one.
+        return delay_s == 0 or (delay_s != NEVER_EXPIRES and now_ms >= self.closed_ms + delay_s * 1000)
+
+
+class SubscriptionList(Struct, frozen=True, kw_only=True):
+    """The subscriptions of the session with this `id`. A number is never used twice."""
+
+    format: int
+    id: int
+    last_number: int = 0
+    entries: tuple[Subscription, ...] = ()
+
+
+class _Versioned(Struct):
+    format: int
+
+
+_Record = TypeVar("_Record", State, SubscriptionList)
+
+
+def decode_record(payload: bytes, kind: type[_Record]) -> _Record | None:
+    """Return None for a delete marker. Raise StoreError if the record is invalid or from a later release."""
+    if not payload:
+        return None
+    try:
+        if (version := msgspec.json.decode(payload, type=_Versioned).format) != FORMAT:
+            raise StoreError(f"a session record has format {version}, which needs a later release")
+        return msgspec.json.decode(payload, type=kind)
+    except msgspec.DecodeError as error:
+        raise StoreError(f"a session record is invalid: {error}") from None
+
+
+def digest(text: str) -> str:
+    """Return a subject token for a client ID or filter, which may contain any character."""
+    return hashlib.sha256(text.encode()).hexdigest()[:32]

@@ -1,0 +1,184 @@
+"""Dispatches a router's MQTT events and internal messages to accounts and connections."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import msgspec
+import trio
+from msgspec import Struct
+
+from services.router.lifecycle.core import RouterCore
+from services.router.mqtt.account import Account
+from services.router.mqtt.client import RESPONSE_TAG
+from services.router.mqtt.connection import Connection, ConsumerDeleted, Context
+from services.router.mqtt.consumers import SHARED_PREFIX, session_of
+from services.router.mqtt.ownership import router_subject, wall_ms
+from services.router.mqtt.records import State
+from services.router.mqtt.settings import compile_settings
+from services.router.mqtt.streams import MESSAGES, STREAMS
+from services.shared.config.options.mqtt import MqttOptions
+from services.shared.config.options.node import Options
+from services.shared.engine.events import Delivery, MqttEvent, MqttSessionEnded, MqttSessionRequested
+from services.shared.engine.mqtt import MqttEngine, MqttSettings
+from services.shared.wire.quote import quote
+
+CLOCK_INTERVAL_S: Final = 10.0
+_POLL_S: Final = 0.01
+_ADVISORIES: Final = "$JS.EVENT.ADVISORY."
+
+
+class _Advisory(Struct):
+    stream: str = ""
+    consumer: str = ""
+    domain: str = ""
+
+
+class MqttService:
+    """An account's streams are opened for its first MQTT client. Tasks run in `nursery`."""
+
+    def __init__(self, core: RouterCore, options: Options, nursery: trio.Nursery) -> None:
+        self._core = core
+        self._nursery = nursery
+        self._router_id = secrets.token_hex(8)
+        self._engine = MqttEngine(core.engine)
+        self._accounts: dict[int, Account] = {}
+        self._connections: dict[int, Connection] = {}
+        self._wills: dict[int, trio.MemorySendChannel[str]] = {}
+        self._context = Context(
+            engine=core.engine,
+            mqtt=self._engine,
+            nursery=nursery,
+            log=core.log,
+            by_session={},
+            on_released=self._forget,
+        )
+        self._handlers: dict[str, Callable[[Account, Delivery], None]] = {
+            router_subject(self._router_id): self._on_eviction,
+            f"{_ADVISORIES}CONSUMER.DELETED.{MESSAGES}.*": self._on_consumer_deleted,
+            **{f"{_ADVISORIES}STREAM.LEADER_ELECTED.{name}": self._on_leader_elected for name in STREAMS},
+            **{f"{_ADVISORIES}STREAM.DELETED.{name}": self._on_stream_deleted for name in STREAMS},
+        }
+        self._by_tag = dict(enumerate(self._handlers.values(), RESPONSE_TAG + 1))
+        self.reload(options)
+        nursery.start_soon(self._set_clock, name="MQTT clock")
+
+    def reload(self, options: Options) -> None:
+        """Apply new options. A session gets them when it next connects or subscribes."""
+        self._options, mqtt = options, options.mqtt or MqttOptions()
+        settings = compile_settings(options, account="")
+        self._engine.configure(
+            MqttSettings(
+                router_id=self._router_id,
+                ack_wait_ns=settings.ack_wait_ns,
+                timeout_ns=settings.timeout_ns,
+                max_ack_pending=settings.max_ack_pending,
+                reject_qos2_publish=mqtt.reject_qos2_publish,
+                downgrade_qos2_subscribe=mqtt.downgrade_qos2_subscribe,
+            )
+        )
+        for account in self._accounts.values():
+            account.client.settings = compile_settings(options, account=account.name)
+
+    def on_event(self, event: MqttEvent) -> None:
+        if isinstance(event, MqttSessionEnded) and (outcome := self._wills.pop(event.cid, None)) is not None:
+            outcome.send_nowait(event.failure)
+            return
+        if isinstance(event, MqttSessionRequested):
+            account = self._accounts.get(event.account) or self._add_account(event.account)
+            self._connections[event.cid] = Connection(self._context, account, cid=event.cid, client_id=event.client_id)
+        self._connections[event.cid].handle(event)
+
+    def on_message(self, message: Delivery) -> bool:
+        """Return False if the message is for another component."""
+        if message.tag < RESPONSE_TAG:
+            return False
+        account = self._accounts[message.account]
+        if message.tag == RESPONSE_TAG:
+            account.client.on_response(message)
+        else:
+            self._by_tag[message.tag](account, message)
+        return True
+
+    async def wait_until_released(self, *, timeout_s: float) -> None:
+        """Give the sessions of closed connections time to store their end and publish their wills."""
+        with trio.move_on_after(timeout_s):
+            while self._connections:
+                await trio.sleep(_POLL_S)
+
+    def _forget(self, cid: int) -> None:
+        del self._connections[cid]
+
+    def _add_account(self, number: int) -> Account:
+        name = self._core.numbers.name(number)
+        account = self._accounts[number] = Account(
+            self._engine,
+            number=number,
+            name=name,
+            router_id=self._router_id,
+            settings=compile_settings(self._options, account=name),
+            publish_will=partial(self._publish_will, number),
+            log=self._core.log,
+        )
+        for tag, subject in zip(self._by_tag, self._handlers, strict=True):
+            self._engine.subscribe(number, subject, tag=tag)
+
+        def is_needed() -> bool:
+            return bool(account.store.prefix) and name in self._core.connect_handler.config.directory.accounts
+
+        self._nursery.start_soon(account.sweeper.follow, is_needed, name="MQTT sessions")
+        self._nursery.start_soon(account.sweeper.run_timers, name="MQTT wills and expiry")
+        return account
+
+    async def _set_clock(self) -> None:
+        while True:
+            self._engine.set_wall_clock(wall_ms())
+            await trio.sleep(CLOCK_INTERVAL_S)
+
+    async def _publish_will(self, account: int, state: State) -> None:
+        cid = self._core.engine.next_cid()
+        self._wills[cid], outcome = trio.open_memory_channel[str](1)
+        self._engine.publish_will(cid, account=account, will_id=state.will_id, will=state.will)
+        if failure := await outcome.receive():
+            self._core.log.error(f"Cannot publish the will of MQTT client {quote(state.client_id)}: {failure}")
+
+    def _on_eviction(self, account: Account, request: Delivery) -> None:
+        async def release() -> None:
+            await account.locks.evict(request.payload.decode(errors="replace"))
+            self._engine.publish(account.number, request.reply, payload=b"")
+
+        # The response has no permission check, so it may only go to another router.
+        if b"$MQTT.inbox." in request.reply:
+            self._nursery.start_soon(release, name="MQTT take-over")
+
+    def _on_leader_elected(self, account: Account, message: Delivery) -> None:
+        if _decode_advisory(account, message) is not None:
+            self._engine.resynchronize(account.number)
+
+    def _on_stream_deleted(self, account: Account, message: Delivery) -> None:
+        if (advisory := _decode_advisory(account, message)) is not None:
+            account.distrust_streams()
+            for connection in self._connections.values():
+                if connection.account is account:
+                    connection.fail(f"Stream {quote(advisory.stream)} was deleted")
+
+    def _on_consumer_deleted(self, account: Account, message: Delivery) -> None:
+        if (advisory := _decode_advisory(account, message)) is None:
+            return
+        name, by_session = advisory.consumer, self._context.by_session
+        candidates = by_session.values() if name.startswith(SHARED_PREFIX) else [by_session.get(session_of(name))]
+        for connection in candidates:
+            if connection is not None and connection.account is account and connection.uses(name):
+                connection.handle(ConsumerDeleted(name))
+
+
+def _decode_advisory(account: Account, message: Delivery) -> _Advisory | None:
+    """Return an advisory about the account's own streams. Those of other domains cross leafnodes too."""
+    try:
+        advisory = msgspec.json.decode(message.payload, type=_Advisory)
+    except msgspec.DecodeError:
+        return None
+    return advisory if advisory.domain == account.domain else None

@@ -1,0 +1,116 @@
+"""Keeps the stored subscriptions and the consumers of a connected session in step.
+
+The record names a consumer before it is created and until it is deleted, so a crash cannot leave one behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+import msgspec
+
+from services.router.mqtt.consumers import Consumers
+from services.router.mqtt.errors import RejectedError
+from services.router.mqtt.ownership import Lease
+from services.router.mqtt.records import FORMAT, SubscriptionList
+from services.router.mqtt.store import SUBSCRIPTIONS, SessionStore
+from services.shared.engine.events import RequestedSubscription
+from services.shared.engine.mqtt import Subscription
+
+
+class SessionSubscriptions:
+    """All methods may raise StoreError, after which the connection must close."""
+
+    __slots__ = ("_by_filter", "_consumers", "_is_stored", "_last_number", "_lease", "_store")
+
+    def __init__(self, store: SessionStore, consumers: Consumers, lease: Lease, stored: SubscriptionList) -> None:
+        self._store = store
+        self._consumers = consumers
+        self._lease = lease
+        self._last_number = stored.last_number
+        self._by_filter = {subscription.filter: subscription for subscription in stored.entries}
+        self._is_stored = bool(stored.entries)
+
+    def entries(self) -> list[Subscription]:
+        return list(self._by_filter.values())
+
+    async def restore_consumers(self, name: str | None = None) -> None:
+        """Create the consumers that are missing, or the one with this name, and apply the current options."""
+        for subscription in self.entries():
+            if subscription.consumer and name in (None, subscription.consumer):
+                await self._consumers.create(subscription, client_id=self._lease.state.client_id)
+
+    async def subscribe(
+        self, requests: Sequence[RequestedSubscription], *, on_rejected: Callable[[str, RejectedError], None]
+    ) -> list[Subscription | None]:
+        """Return the subscription for each request, or None if JetStream rejected it."""
+        before = {request.filter: self._by_filter.get(request.filter) for request in requests}
+        granted = [self._add(request) for request in requests]
+        changed = [text for text, old in before.items() if old != self._by_filter[text]]
+        rejected: set[str] = set()
+
+        def reject(texts: Iterable[str], error: RejectedError) -> None:
+            for text in texts:
+                on_rejected(text, error)
+                rejected.add(text)
+                self._restore(text, before[text])
+
+        await self._leave(old for text in changed if (old := before[text]) and not self._by_filter[text].consumer)
+        try:
+            if changed:
+                await self._save(needs_record=any(self._by_filter[text].consumer for text in changed))
+        except RejectedError as error:
+            reject(changed, error)
+            changed = []
+        for text in changed:
+            old, new = before[text], self._by_filter[text]
+            try:
+                if new.consumer and not (old and old.consumer):
+                    await self._consumers.join(new, client_id=self._lease.state.client_id, fence=self._lease.fence)
+            except RejectedError as error:
+                reject([text], error)
+                await self._leave([new])
+                await self._save()
+        return [None if subscription.filter in rejected else subscription for subscription in granted]
+
+    async def unsubscribe(self, filters: Sequence[str]) -> None:
+        removed = [self._by_filter.pop(text) for text in dict.fromkeys(filters) if text in self._by_filter]
+        if removed:
+            await self._leave(removed)
+            await self._save()
+
+    def _add(self, request: RequestedSubscription) -> Subscription:
+        if (known := self._by_filter.get(request.filter)) is None:
+            self._last_number += 1
+        number = self._last_number if known is None else known.number
+        subscription = self._by_filter[request.filter] = Subscription(
+            filter=request.filter,
+            options=request.options,
+            identifier=request.identifier,
+            subjects=request.subjects,
+            is_shared=request.is_shared,
+            number=number,
+            consumer=self._consumers.name(request, session_id=self._lease.state.id, number=number),
+        )
+        return subscription
+
+    def _restore(self, text: str, subscription: Subscription | None) -> None:
+        if subscription is None:
+            del self._by_filter[text]
+        else:
+            self._by_filter[text] = subscription
+
+    async def _leave(self, subscriptions: Iterable[Subscription]) -> None:
+        for subscription in subscriptions:
+            if subscription.consumer:
+                await self._consumers.leave(subscription, fence=self._lease.fence)
+
+    async def _save(self, *, needs_record: bool = False) -> None:
+        """Write the record. A session that ends with its connection needs one only to find its consumers."""
+        lease = self._lease
+        if not (needs_record or self._is_stored or lease.state.expiry_s):
+            return
+        lease.has_details = self._is_stored = True
+        entries = tuple(self._by_filter.values())
+        record = SubscriptionList(format=FORMAT, id=lease.state.id, last_number=self._last_number, entries=entries)
+        await self._store.write(SUBSCRIPTIONS + lease.key, msgspec.json.encode(record), fence=lease.fence)
