@@ -13,7 +13,7 @@ use crate::protocol::errors::CloseReason;
 use crate::protocol::server::RoutedMessage;
 use crate::protocol::{errors, push_tail, ConnKind, Message};
 use crate::subjects::mapping::Mapped;
-use crate::subjects::reserved::{is_api, may_be_stream_output};
+use crate::subjects::reserved::{is_api, may_be_stream_output, mqtt_original};
 use crate::subjects::subject;
 use crate::transport::outbuf::BORROW_MIN;
 
@@ -65,10 +65,12 @@ impl Engine {
     /// Checks publish permissions. A violation closes the connection unless the peer is a hub.
     fn check_leafnode_publish(&mut self, slot: u32, subject: &[u8], now_ns: u64) -> bool {
         let Some(conn) = self.conns.get_mut(slot) else { return false };
-        let permitted = conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject))
-            || EXEMPT_PUB_PREFIXES.iter().any(|prefix| subject.starts_with(prefix))
-            || conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64));
-        if !permitted && conn.kind == ConnKind::LeafSpoke {
+        let permitted =
+            conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_publish(subject))
+                || EXEMPT_PUB_PREFIXES.iter().any(|prefix| subject.starts_with(prefix))
+                || conn.reply_grants.as_mut().is_some_and(|replies| replies.consume(subject, now_ns as i64));
+        // nats-server forwards the stored copies of MQTT messages whatever their original subject is.
+        if !permitted && conn.kind == ConnKind::LeafSpoke && mqtt_original(subject).is_none() {
             let mut text = Vec::new();
             errors::push_permissions_violation_for_publish(&mut text, subject);
             self.close_for_violation(slot, Violation::Publish, subject, &text);

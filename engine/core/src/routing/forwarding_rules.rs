@@ -63,7 +63,7 @@ pub(crate) fn can_forward(conn: &Conn, message: &Message<'_>, peer: &PeerTarget,
 pub(crate) fn is_permitted(conn: &Conn, prefix: &[u8]) -> bool {
     let Some(permissions) = conn.admission.permissions.as_ref().filter(|_| conn.kind.is_leaf()) else { return true };
     let subject = prefix.get(b"LMSG ".len()..prefix.len().saturating_sub(1)).unwrap_or(&[]);
-    permissions.can_subscribe(subject, None) || subject.starts_with(b"_R_.")
+    permissions.leafnode_can_receive(subject) || subject.starts_with(b"_R_.")
 }
 
 #[cfg(test)]

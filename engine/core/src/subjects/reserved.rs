@@ -16,6 +16,11 @@ pub const WITHHELD: &[u8] = b"-WITHHELD";
 /// consumer sequence before them.
 pub const REQUEUE: &[u8] = b"-REQUEUE";
 
+/// Prefix of the copies of MQTT messages with QoS 1 or 2.
+pub(crate) const MQTT_MESSAGES_PREFIX: &[u8] = b"$MQTT.msgs.";
+/// Prefix of retained MQTT messages.
+pub(crate) const MQTT_RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
+
 /// The only internal subject between nodes that does not name a domain or meta group. It stays within the cluster.
 const CLUSTER_HELLO: &[u8] = b"$NF.HELLO";
 const ACK_PREFIX: &[u8] = b"$JS.ACK.";
@@ -88,6 +93,12 @@ pub(crate) fn is_api(subject: &[u8]) -> bool {
         (_, Some(b"API"), Some(request)) => !request.starts_with(b"$"),
         _ => false,
     }
+}
+
+/// For the subject under which an MQTT message is stored, returns the subject that it was published to.
+#[inline]
+pub(crate) fn mqtt_original(subject: &[u8]) -> Option<&[u8]> {
+    subject.strip_prefix(MQTT_MESSAGES_PREFIX).or_else(|| subject.strip_prefix(MQTT_RETAINED_PREFIX))
 }
 
 /// Whether an API subject is audited. Pulls and direct gets are not.

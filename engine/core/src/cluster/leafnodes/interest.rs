@@ -190,7 +190,7 @@ fn permits_interest(conn: &Conn, subject: &[u8]) -> bool {
     conn.kind == ConnKind::LeafSpoke
         || subject.starts_with(LOOP_PREFIX)
         || subject.starts_with(GATEWAY_REPLY_PREFIX)
-        || conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.can_publish(subject))
+        || conn.admission.permissions.as_ref().is_none_or(|permissions| permissions.leafnode_can_advertise(subject))
 }
 
 /// Encodes `LS+ subject [queue weight]`, or `LS-` if `count` is 0.

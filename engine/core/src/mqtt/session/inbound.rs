@@ -10,7 +10,8 @@ use crate::mqtt::codec::{reason, AckKind, PacketError, Publish, Reader, Version}
 use crate::mqtt::headers::Block;
 use crate::mqtt::session::host::{Host, Parts};
 use crate::mqtt::session::record::Record;
-use crate::mqtt::session::store::{Attempt, Failure, PubAck, Token, MESSAGES_PREFIX, RETAINED_PREFIX};
+use crate::mqtt::session::store::{Attempt, Failure, PubAck, Token};
+use crate::subjects::reserved::{MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 
 /// Input pauses at this many waiting messages. It is also the server's Receive Maximum.
 pub(crate) const WAITING_MAX: u16 = 1024;
@@ -65,8 +66,8 @@ impl Message {
 
     fn send(&self, host: &mut impl Host, step: Step, number: u64) -> bool {
         let (prefix, headers, token) = match step {
-            Step::Retain => (RETAINED_PREFIX, &self.retained, Token::Retain(number)),
-            _ => (MESSAGES_PREFIX, &self.stored, Token::Store(number)),
+            Step::Retain => (MQTT_RETAINED_PREFIX, &self.retained, Token::Retain(number)),
+            _ => (MQTT_MESSAGES_PREFIX, &self.stored, Token::Store(number)),
         };
         let message = Parts { subject: &[prefix, &self.subject].concat(), headers, payload: &self.payload };
         if step == Step::Store || !self.payload.is_empty() {

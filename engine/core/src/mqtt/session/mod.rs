@@ -22,14 +22,15 @@ use self::outbound::{Outbound, Prepared};
 use self::record::{read_state, Record};
 use self::responses::{Request, Requests};
 use self::retained::RetainedReads;
+use self::store::PubAck;
 pub(crate) use self::store::{push_number, Failure, Token};
-use self::store::{PubAck, MESSAGES_PREFIX};
 use self::subscriptions::{Delivery, Subscriptions, Verdict};
 use crate::mqtt::codec::{AckKind, PacketError, Subscribe, SubscriptionOptions};
 use crate::mqtt::endpoint::{Arrival, Outgoing, Receiver, Sid};
 use crate::mqtt::headers::{parse_number, Block, Summary};
 use crate::mqtt::topic::Filter;
 use crate::mqtt::{Grant, SessionStart};
+use crate::subjects::reserved::MQTT_MESSAGES_PREFIX;
 
 /// The in-flight record needs less than this for each message to the client.
 const RECORD_BYTES_PER_MESSAGE: usize = 64;
@@ -169,7 +170,7 @@ impl Session {
             Token::Record(version) => self.record.on_response(version, PubAck::parse(payload, &host.store().domain))?,
             _ if self.is_closed => {}
             Token::Requeue(number) => self.subscriptions.on_requeued(host, number, payload),
-            Token::Ack(id, seq) => self.outbound.on_acked(id, Some(seq), &mut self.record),
+            Token::Ack(id, seq) => self.outbound.on_acked(host, id, Some(seq), &mut self.record),
             Token::Page(page) => {
                 // A message without a payload is a delete marker.
                 if let Some((number, subject)) =
@@ -186,9 +187,11 @@ impl Session {
     pub fn on_delivery(&mut self, host: &mut impl Host, number: u32, arrival: &Arrival) {
         let (headers, payload) = arrival.parts();
         let has_room = !self.is_closed && self.outbound.queued_bytes() < host.backlog_bytes_max();
-        let Some(subject) = arrival.subject.strip_prefix(MESSAGES_PREFIX) else { return };
-        let Some(delivery) = self.subscriptions.receive(host, number, &arrival.reply, has_room) else { return };
-        if self.outbound.admits(host, delivery, &self.subscriptions)
+        let Some(subject) = arrival.subject.strip_prefix(MQTT_MESSAGES_PREFIX) else { return };
+        let Some((delivery, is_repeated)) = self.subscriptions.receive(host, number, &arrival.reply, has_room) else {
+            return;
+        };
+        if self.outbound.admits(host, (delivery, is_repeated), &self.subscriptions)
             && !self.queue(host, number, Some(delivery), Parts { subject, headers, payload })
         {
             self.subscriptions.respond(host, delivery, Verdict::Ack, None);

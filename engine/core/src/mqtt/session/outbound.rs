@@ -16,8 +16,8 @@ use crate::mqtt::session::subscriptions::{Delivery, Subscriptions, Verdict};
 const CONGESTION_POLL_NS: u64 = 10_000_000;
 /// Wait for the confirmation of an ack before it is repeated.
 const ACK_RETRY_NS: u64 = 1_000_000_000;
-/// Completed QoS 2 deliveries that are remembered, because a deposed leader may still repeat them.
-const COMPLETED_MAX: usize = 1024;
+/// How long a completed delivery is remembered. A requeue or a deposed leader may repeat it while its ack is on the way.
+const COMPLETED_NS: u64 = 5_000_000_000;
 
 /// A subscription's number and a stream sequence.
 type Key = (u32, u64);
@@ -78,7 +78,8 @@ pub(super) struct Outbound {
     /// PUBREL packets, with the version of the record that they wait for.
     releases: VecDeque<(u64, u16)>,
     ack_retry_ns: Option<u64>,
-    completed: VecDeque<Key>,
+    /// Recently completed deliveries, with the time at which they are forgotten.
+    completed: VecDeque<(u64, Key)>,
 }
 
 impl Outbound {
@@ -95,8 +96,13 @@ impl Outbound {
     }
 
     /// Handles a delivery that may be a repeat. Returns false if nothing more is to be done with it.
-    pub fn admits(&mut self, host: &mut impl Host, delivery: Delivery, subscriptions: &Subscriptions) -> bool {
-        if self.completed.contains(&delivery.key()) {
+    pub fn admits(
+        &mut self,
+        host: &mut impl Host,
+        (delivery, is_repeated): (Delivery, bool),
+        subscriptions: &Subscriptions,
+    ) -> bool {
+        if is_repeated && self.completed.iter().rev().any(|(_, key)| *key == delivery.key()) {
             subscriptions.respond(host, delivery, Verdict::Ack, None);
             return false;
         }
@@ -150,6 +156,7 @@ impl Outbound {
             }
         }
         self.ack_retry_ns.into_iter().for_each(|due_ns| host.wake_at(due_ns));
+        self.forget_completed(host);
         self.assign(host, record, subscriptions);
         while self.assigned.front().is_some_and(|(version, _)| record.is_durable(*version)) {
             if host.is_congested() {
@@ -219,7 +226,7 @@ impl Outbound {
         self.in_flight.insert(id, entry);
     }
 
-    fn remove(&mut self, id: u16, record: &mut Record) {
+    fn remove(&mut self, host: &impl Host, id: u16, record: &mut Record) {
         let Some(entry) = self.in_flight.remove(&id) else { return };
         self.restored -= usize::from(entry.stage == Stage::Restored);
         if entry.qos == 2 {
@@ -228,11 +235,16 @@ impl Outbound {
         let Some(key) = entry.delivery.map(Delivery::key) else { return };
         self.ids.remove(&key);
         self.unqueue(key);
-        if entry.qos == 2 {
-            if self.completed.len() == COMPLETED_MAX {
-                self.completed.pop_front();
-            }
-            self.completed.push_back(key);
+        if self.completed.len() >= 2 * usize::from(host.settings().max_ack_pending) {
+            self.completed.pop_front();
+        }
+        self.completed.push_back((host.now_ns() + COMPLETED_NS, key));
+    }
+
+    fn forget_completed(&mut self, host: &mut impl Host) {
+        match self.completed.back() {
+            Some(&(until_ns, _)) if until_ns > host.now_ns() => host.wake_at(until_ns),
+            _ => self.completed = VecDeque::new(),
         }
     }
 
@@ -265,7 +277,7 @@ impl Outbound {
         match (kind, entry.stage) {
             _ if is_sent && (is_refused || (kind == AckKind::Ack && entry.qos == 1)) => {
                 entry.delivery.map(|delivery| subscriptions.respond(host, delivery, Verdict::Ack, None));
-                self.remove(id, record);
+                self.remove(host, id, record);
             }
             (AckKind::Received, stage) if is_sent && entry.qos == 2 => {
                 self.restored -= usize::from(stage == Stage::Restored);
@@ -274,7 +286,7 @@ impl Outbound {
                 entry.delivery.into_iter().for_each(|delivery| self.unqueue(delivery.key()));
             }
             (AckKind::Received, Stage::Released { .. }) => host.send_ack(AckKind::Release, id, reason::SUCCESS),
-            (AckKind::Complete, Stage::Released { is_acked: true, .. }) => self.remove(id, record),
+            (AckKind::Complete, Stage::Released { is_acked: true, .. }) => self.remove(host, id, record),
             (AckKind::Complete, Stage::Released { .. }) => {
                 entry.stage = Stage::Released { is_complete: true, is_acked: false };
             }
@@ -297,16 +309,16 @@ impl Outbound {
         };
         match delivery.filter(send) {
             Some(_) => drop(self.ack_retry_ns.get_or_insert(host.now_ns() + ACK_RETRY_NS)),
-            None => self.on_acked(id, None, record),
+            None => self.on_acked(host, id, None, record),
         }
     }
 
     /// Notes that no consumer will deliver a released message again.
-    pub fn on_acked(&mut self, id: u16, seq: Option<u64>, record: &mut Record) {
+    pub fn on_acked(&mut self, host: &impl Host, id: u16, seq: Option<u64>, record: &mut Record) {
         let is_same = |entry: &&mut InFlight| seq.is_none() || entry.delivery.map(|delivery| delivery.seq) == seq;
         let Some(entry) = self.in_flight.get_mut(&id).filter(is_same) else { return };
         match entry.stage {
-            Stage::Released { is_complete: true, .. } => self.remove(id, record),
+            Stage::Released { is_complete: true, .. } => self.remove(host, id, record),
             Stage::Released { .. } => entry.stage = Stage::Released { is_complete: false, is_acked: true },
             _ => {}
         }
@@ -325,7 +337,7 @@ impl Outbound {
         // The client gets these as new messages on its next connection.
         for (_, message) in std::mem::take(&mut self.assigned) {
             let is_new = message.qos == 1 && !message.is_duplicate();
-            is_new.then(|| self.remove(message.id(), record));
+            is_new.then(|| self.remove(host, message.id(), record));
         }
         (self.waiting, self.waiting_keys) = Default::default();
         if self.in_flight.values().any(|entry| entry.qos == 1) {

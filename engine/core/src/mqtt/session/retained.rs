@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use crate::mqtt::headers::{fields, parse_number};
 use crate::mqtt::session::host::{Host, Parts};
-use crate::mqtt::session::store::{Attempt, Failure, Token, RETAINED_PREFIX, RETAINED_STREAM};
+use crate::mqtt::session::store::{Attempt, Failure, Token, RETAINED_STREAM};
+use crate::subjects::reserved::MQTT_RETAINED_PREFIX;
 
 const PAGE_MESSAGES: usize = 1024;
 const PAGE_BYTES: usize = 512 << 10;
@@ -49,7 +50,7 @@ impl RetainedReads {
         let Some(read) = self.reads.front().filter(|_| has_room || self.page.is_some()) else { return Ok(()) };
         let page = self.page.get_or_insert_with(|| Page { attempt: Attempt::new(host), last_seq: 0 });
         if page.attempt.is_due(host, "reading retained messages")? {
-            let filter = String::from_utf8_lossy(&[RETAINED_PREFIX, &read.subject].concat()).into_owned();
+            let filter = String::from_utf8_lossy(&[MQTT_RETAINED_PREFIX, &read.subject].concat()).into_owned();
             let request = serde_json::json!({
                 "seq": read.seq.saturating_add(1), "next_by_subj": filter, "batch": PAGE_MESSAGES, "max_bytes": PAGE_BYTES,
             });
@@ -78,7 +79,7 @@ impl RetainedReads {
                 let Some((seq, subject)) = number(b"Nats-Sequence").zip(find(b"Nats-Subject")) else { return Ok(None) };
                 (page.last_seq, read.seq) = (seq, seq);
                 read.left = Some(read.left.map_or(pending, |left| left.saturating_sub(1)));
-                return Ok(subject.strip_prefix(RETAINED_PREFIX).map(|subject| (read.number, subject)));
+                return Ok(subject.strip_prefix(MQTT_RETAINED_PREFIX).map(|subject| (read.number, subject)));
             }
             [b'2', b'0', b'4', ..] if is_next && pending > 0 && read.left != Some(0) => self.page = None,
             [b'2', b'0', b'4', ..] | [b'4', b'0', b'4', ..] if is_next => {

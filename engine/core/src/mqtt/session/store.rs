@@ -6,11 +6,8 @@ use serde_json::Value;
 use crate::mqtt::headers::parse_number;
 use crate::mqtt::session::host::Host;
 
-/// Subject prefix of the stream that holds QoS 1 and 2 messages.
-pub(crate) const MESSAGES_PREFIX: &[u8] = b"$MQTT.msgs.";
+/// The stream of QoS 1 and 2 messages.
 pub(super) const MESSAGES_STREAM: &str = "$MQTT_msgs";
-/// Subject prefix of the stream that holds retained messages.
-pub(super) const RETAINED_PREFIX: &[u8] = b"$MQTT.rmsgs.";
 pub(super) const RETAINED_STREAM: &str = "$MQTT_rmsgs";
 /// Followed by a consumer's name.
 pub(super) const DELIVER_PREFIX: &[u8] = b"$MQTT.deliver.";

@@ -206,7 +206,9 @@ impl Subscriptions {
             if let Flow::Requeuing(mut attempt) = subscription.flow {
                 if attempt.is_due(host, "starting the consumer of a subscription")? {
                     let token = Some(Token::Requeue(number));
-                    let has_receiver = subscription.respond(host, Delivery::default(), Verdict::Requeue, token);
+                    // nats-server confirms an ack that it does not know, unless its sequence is 0.
+                    let any = Delivery { number, seq: 1, consumer_seq: 1 };
+                    let has_receiver = subscription.respond(host, any, Verdict::Requeue, token);
                     attempt.sent(host, has_receiver);
                     subscription.flow = Flow::Requeuing(attempt);
                 }
@@ -235,17 +237,19 @@ impl Subscriptions {
         }
     }
 
-    /// Returns the delivery that an ack subject names, if it is the next one. Without `has_room`, stops the consumer.
+    /// Returns the delivery that an ack subject names, if it is the next one, and whether it is a redelivery.
+    /// Without `has_room`, stops the consumer.
     pub fn receive(
         &mut self,
         host: &mut impl Host,
         number: u32,
         ack_subject: &[u8],
         has_room: bool,
-    ) -> Option<Delivery> {
+    ) -> Option<(Delivery, bool)> {
         let subscription = self.by_number.get_mut(&number)?;
         let tokens: Vec<&[u8]> = ack_subject.split(|&byte| byte == b'.').collect();
-        let [stream, consumer, _, seq, consumer_seq, ..] = *tokens.get(if tokens.len() > 9 { 4 } else { 2 }..)? else {
+        let [stream, consumer, count, seq, consumer_seq, ..] = *tokens.get(if tokens.len() > 9 { 4 } else { 2 }..)?
+        else {
             return None;
         };
         if stream != MESSAGES_STREAM.as_bytes() || *consumer != *subscription.consumer {
@@ -254,10 +258,10 @@ impl Subscriptions {
         let delivery = Delivery { number, seq: parse_number(seq)?, consumer_seq: parse_number(consumer_seq)? };
         match &mut subscription.flow {
             Flow::Open(_) if !has_room => subscription.stop(host, number),
-            Flow::Open(None) => return Some(delivery),
+            Flow::Open(None) => return Some((delivery, count != b"1")),
             Flow::Open(Some(next)) if *next == delivery.consumer_seq => {
                 *next = next.wrapping_add(1);
-                return Some(delivery);
+                return Some((delivery, count != b"1"));
             }
             Flow::Open(_) => subscription.flow = Flow::Requeuing(Attempt::new(host)),
             Flow::Stopped | Flow::Requeuing(_) => {}

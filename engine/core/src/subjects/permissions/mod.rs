@@ -7,6 +7,8 @@
 //! Deny overrides allow. `publish_allow: Some([])` allows nothing; like nats-server, the config loader converts an
 //! empty list to `None`. A subject with an empty token matches no entry.
 //!
+//! A deny entry also covers the stored copies of MQTT messages on its subjects.
+//!
 //! The caller applies account mappings first and rejects reserved prefixes such as `_GR_.`.
 
 mod read_scope;
@@ -19,6 +21,7 @@ pub use read_scope::ReadScope;
 pub use replies::{ReplyGrants, REPLIES_BYTES_MAX, REPLIES_MAX};
 
 use crate::protocol::quote::quoted;
+use crate::subjects::reserved::{mqtt_original, MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX};
 use crate::subjects::subject;
 use rules::Rules;
 
@@ -124,7 +127,32 @@ impl Permissions {
     /// it.
     #[inline]
     pub fn can_publish(&self, subject: &[u8]) -> bool {
-        self.publish_allow.as_ref().is_none_or(|allow| allow.matches(subject)) && !self.publish_deny.matches(subject)
+        self.publish_allow.as_ref().is_none_or(|allow| allow.matches(subject)) && !self.denies_publish(subject)
+    }
+
+    #[inline]
+    fn denies_publish(&self, subject: &[u8]) -> bool {
+        std::iter::once(subject).chain(mqtt_original(subject)).any(|subject| self.publish_deny.matches(subject))
+    }
+
+    /// Like `can_publish`, for a leafnode connection. The stored copy of an allowed MQTT message is allowed too.
+    #[inline]
+    pub(crate) fn leafnode_can_publish(&self, subject: &[u8]) -> bool {
+        self.can_publish(subject)
+            || mqtt_original(subject)
+                .is_some_and(|original| self.can_publish(original) && !self.denies_publish(subject))
+    }
+
+    /// Whether a hub may be told of interest in `subject`. The MQTT streams may get some of their subjects.
+    pub(crate) fn leafnode_can_advertise(&self, subject: &[u8]) -> bool {
+        self.can_publish(subject) || (mqtt_original(subject) == Some(b">") && !self.publish_deny.matches(subject))
+    }
+
+    /// Like `leafnode_can_publish`, for the other direction.
+    #[inline]
+    pub(crate) fn leafnode_can_receive(&self, subject: &[u8]) -> bool {
+        let is_allowed = |original| self.can_subscribe(original, None) && !self.denies_delivery(subject, None);
+        self.can_subscribe(subject, None) || mqtt_original(subject).is_some_and(is_allowed)
     }
 
     /// Returns true if the subscription is allowed. Wildcards in `subject` are matched as ordinary tokens, so `allow
@@ -139,21 +167,30 @@ impl Permissions {
                 return false;
             }
         }
-        let denied = self.subscribe_deny.find(subject, queue);
-        !(denied.plain || denied.queue)
+        !self.denies_delivery(subject, queue)
     }
 
     /// Returns true if an allowed subscription could match a denied subject. Called once per subscription.
     pub fn delivery_filter_needed(&self, subscription: &[u8]) -> bool {
-        subject::has_wildcard(subscription) && self.subscribe_deny.overlaps(subscription)
+        let overlaps_copies = |prefix: &[u8]| {
+            let copies = subject::intersection(subscription, &[prefix, b">"].concat());
+            copies
+                .is_some_and(|copies| mqtt_original(&copies).is_some_and(|filter| self.subscribe_deny.overlaps(filter)))
+        };
+        subject::has_wildcard(subscription)
+            && !self.subscribe_deny.is_empty()
+            && (self.subscribe_deny.overlaps(subscription)
+                || [MQTT_MESSAGES_PREFIX, MQTT_RETAINED_PREFIX].into_iter().any(overlaps_copies))
     }
 
     /// Returns true if a message must be withheld from a filtered subscription. `queue` is the subscription's queue
     /// group.
     #[inline]
     pub fn denies_delivery(&self, subject: &[u8], queue: Option<&[u8]>) -> bool {
-        let denied = self.subscribe_deny.find(subject, queue);
-        denied.plain || denied.queue
+        std::iter::once(subject).chain(mqtt_original(subject)).any(|subject| {
+            let denied = self.subscribe_deny.find(subject, queue);
+            denied.plain || denied.queue
+        })
     }
 
     /// Returns the response limits, with defaults applied.
