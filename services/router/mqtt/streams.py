@@ -23,6 +23,9 @@ STREAMS: Final = (MESSAGES, RETAINED, SESSIONS)
 DUPLICATE_WINDOW_NS: Final = 600 * SECOND
 """How long a client may take to repeat a QoS 2 message whose router crashed while storing it."""
 
+MAX_CONSUMERS: Final = 1_000_000
+"""Each subscription with QoS 1 or 2 is a consumer. Without a limit of its own, a stream accepts only 1,000."""
+
 _LAST_PER_SUBJECT: Final[dict[str, object]] = {"max_msgs_per_subject": 1, "allow_direct": True, "allow_msg_ttl": True}
 _TOO_MANY_REPLICAS: Final = (ErrorCode.NO_SUITABLE_PEERS, ErrorCode.REPLICAS_NEED_CLUSTER)
 
@@ -50,7 +53,7 @@ async def open_streams(client: Client, *, account: str, log: Logger) -> Layout:
     await opener.open(
         MESSAGES,
         subject=f"{MESSAGES_PREFIX}>",
-        initial={"retention": "interest", "duplicate_window": DUPLICATE_WINDOW_NS},
+        initial={"retention": "interest", "duplicate_window": DUPLICATE_WINDOW_NS, "max_consumers": MAX_CONSUMERS},
     )
     await opener.open(RETAINED, subject="$MQTT.rmsgs.>", required=_LAST_PER_SUBJECT)
     subject = f"$MQTT.sessions.{secrets.token_hex(6)}.>"
@@ -75,7 +78,7 @@ class _Opener:
         initial: dict[str, object] | None = None,
         required: dict[str, object] | None = None,
     ) -> _StreamInfo:
-        """Create a stream with `initial` and `required`, or add `required` to one that nats-server or a user created."""
+        """Create a stream with `initial` and `required`, or add `required` to one that already exists."""
         required = required or {}
         try:
             info = await self._find(name) or await self._create(
