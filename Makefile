@@ -82,7 +82,7 @@ oracle: check-test-prerequisites build tools ## Check the tests' expectations ag
 	PATH="$(CURDIR)/$(BIN):$$PATH" $(BIN)/python -m tests.differential.jetstream --nodes 3 --count 500 --jobs 4
 
 faults: check-test-prerequisites build tools wheel ## Check the JetStream guarantees (J1 to J17) under injected faults. Takes minutes; CYCLES=20 runs longer
-	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or edge_outage or large_objects or supercluster or dead_letter or schedule"
+	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/faults -k "test_j or test_mqtt or edge_outage or large_objects or supercluster or dead_letter or schedule"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/durability -k "operator_actions or resources"
 	FAULT_CYCLES=$(CYCLES) $(BIN)/python -m pytest -v -s -o faulthandler_timeout=0 tests/operations -k "j15 or drills or under_writes"
 	cargo run --locked --quiet --release --manifest-path engine/Cargo.toml -p natsfleet-sim --bin natsfleet-sim-raft -- --runs $$(($(CYCLES) * 100))

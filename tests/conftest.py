@@ -11,6 +11,7 @@ import pytest
 
 from tests.kit.certificates import CertificateAuthority
 from tests.kit.deployments import Deployment, deployment
+from tests.kit.mqtt import MqttClients, mqtt_clients
 from tests.kit.raw_client import RawClient, raw_client
 from tests.kit.servers import Server, ServerKind, start_server
 from tests.kit.websocket_client import websocket_client
@@ -129,6 +130,20 @@ async def login(dial: Dial) -> Dial:
         return await client.connect(**options)
 
     return connect
+
+
+@pytest.fixture
+async def mqtt3() -> AsyncIterator[MqttClients]:
+    """`await mqtt3(server, client_id, clean=...)`: a connected paho client for MQTT 3.1.1."""
+    async with mqtt_clients(4) as clients:
+        yield clients
+
+
+@pytest.fixture
+async def mqtt5() -> AsyncIterator[MqttClients]:
+    """Like `mqtt3`, for MQTT 5."""
+    async with mqtt_clients(5) as clients:
+        yield clients
 
 
 @pytest.fixture

@@ -121,7 +121,6 @@ IGNORED_FIELDS = {
     # This response lists an arbitrary subset of the subscriptions.
     "subsz-single-detail": ("subscriptions_list[].max?", "subscriptions_list[].qgroup?"),
     "varz-single-full": ("mqtt", "jetstream.config.unique_tag?", "jetstream.limits.max_ha_assets?"),
-    "varz-tls-ws-mqtt": ("mqtt",),
     "varz-cluster": ("leaf", "jetstream.meta.snapshot.last_duration?"),
     "sys-statsz-cluster": ("statsz.jetstream.meta.snapshot.last_duration?", "statsz.jetstream.meta.replicas?"),
     "sys-jsz-cluster": ("data.meta_cluster.snapshot.last_duration?",),
@@ -251,6 +250,7 @@ async def test_tls_clients_match_recordings(server_kind: ServerKind, authority: 
         server_name: t1, https: "127.0.0.1:-1", http_base_path: "/mon/", {STORE % ""}
         tls {{ {files}, ca_file: "{authority.ca_file}", verify: true, timeout: 3 }}
         websocket {{ listen: "127.0.0.1:-1", tls {{ {files} }} }}
+        mqtt {{ listen: "127.0.0.1:-1" }}
     """
     https_context = ssl.create_default_context(cafile=str(authority.ca_file))
     https_context.check_hostname = False

@@ -488,7 +488,7 @@ def test_same_origin_check_matches_over_tls(secured: Pair, host: str, origin: st
 
 
 DIFFERENCES = [
-    # With leafnodes disabled, nats-server returns 101 and then closes. natsfleet returns 404, as for MQTT.
+    # With leafnodes disabled, nats-server returns 101 and then closes. natsfleet returns 404.
     (request("GET /leafnode HTTP/1.1"), "101", "404"),
     # nats-server accepts compression but ignores the requested window size, so the client aborts. natsfleet continues
     # without compression.

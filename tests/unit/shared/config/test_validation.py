@@ -11,6 +11,7 @@ from tests.kit.config_tables import tls_files
 
 USERS = "authorization {users: [{user: a}]}\n"
 WEBSOCKET = "websocket {port: 1, no_tls: true, %s}"
+MQTT = "jetstream {}, mqtt {port: 1, %s}"
 
 
 @pytest.mark.parametrize(
@@ -23,6 +24,8 @@ WEBSOCKET = "websocket {port: 1, no_tls: true, %s}"
         'system_account: "$G"',
         "websocket {no_tls: false}",
         WEBSOCKET % 'allowed_origins: ["http://x", "https://x:1/y", "HTTP://z", "http://[::1]:5"], headers {Date: x}',
+        "server_name: a, cluster {name: C, port: 2}, mqtt {port: 1}",
+        USERS + MQTT % "no_auth_user: a",
         "client_advertise: h, port: 65535",
         'client_advertise: "h:5"',
         "max_payload: 5, max_pending: 5",
@@ -91,6 +94,16 @@ def test_valid_options_pass(text: str) -> None:
             'no_auth_user: "zz" not present as user or nkey in authorization block or account configuration',
         ),
         ("system_account: zz", "error resolving system account: account missing"),
+        ("mqtt {port: 1}", "mqtt requires JetStream to be enabled if running in standalone mode"),
+        ("cluster {name: C, port: 2}, mqtt {port: 1}", "mqtt requires server name to be explicitly set"),
+        (MQTT % 'ack_wait: "-1s"', "ack wait must be a positive value"),
+        (MQTT % 'js_api_timeout: "-1s"', "JS API timeout must be a positive value"),
+        (MQTT % 'js_domain: "a.b"', "mqtt js_domain: invalid domain name: may not contain ., * or >"),
+        (MQTT % "no_auth_user: zz", 'no_auth_user: "zz" present, but users/nkeys are not defined'),
+        (
+            USERS + MQTT % "authorization {token: c}",
+            "mqtt authentication token not compatible with presence of users/nkeys",
+        ),
         ("websocket {port: 1}", "websocket requires TLS configuration"),
         (WEBSOCKET % "no_auth_user: zz", 'no_auth_user: "zz" present, but users/nkeys are not defined'),
         (

@@ -1,0 +1,1 @@
+"""MQTT where it goes beyond nats-server and mosquitto, and where it meets other features."""
