@@ -14,11 +14,24 @@ from bench.topologies import Topology
 
 # The load generator's loads, `startup`, and the kinds of workload in `bench.jetstream`.
 Kind = Literal[
-    "flow", "request", "store", "deliver", "idle", "storm", "interest", "startup", "api", "cli", "backlog", "memory"
+    "flow",
+    "request",
+    "store",
+    "deliver",
+    "idle",
+    "storm",
+    "interest",
+    "startup",
+    "api",
+    "cli",
+    "backlog",
+    "memory",
+    "mqtt",
+    "sessions",
 ]
 # The limit of the disk that bounds a case: the latency of one fdatasync, or the synced write rate.
 DiskLimit = Literal["latency", "rate"]
-Transport = Literal["tcp", "tls", "ws"]
+Transport = Literal["tcp", "tls", "ws", "mqtt"]
 # Fsync before every ack, or use the server's default. The two are the same in natsfleet.
 Sync = Literal["always", "default"]
 
@@ -26,6 +39,7 @@ SIZES = (16, 128, 1024, 8192, 65536)
 SUBJECTS = 10_000
 IDLE_CONNECTIONS = 5_000
 INTEREST_SUBSCRIPTIONS = 100_000
+MQTT_SESSIONS = 10_000
 TOPOLOGY_SIZES = (128, 1024)
 STREAM_SIZES = (128, 1024)
 CIPHERS = ("aes", "chachapoly")
@@ -116,12 +130,12 @@ class Case:
     @property
     def timed(self) -> bool:
         """Whether the load runs for a fixed time rather than a fixed count."""
-        return self.kind in ("flow", "request", "store", "storm")
+        return self.kind in ("flow", "request", "store", "storm", "mqtt")
 
     @property
     def warmed_up(self) -> bool:
         """Whether the load has a warm-up phase."""
-        return self.kind in ("flow", "request", "store")
+        return self.kind in ("flow", "request", "store", "mqtt")
 
     @property
     def two_ended(self) -> bool:
@@ -131,7 +145,7 @@ class Case:
     @property
     def fresh_servers(self) -> bool:
         """Whether each round needs new servers, because a process retains memory once used."""
-        return self.kind in ("idle", "memory")
+        return self.kind in ("idle", "memory", "sessions")
 
 
 def all_cases() -> tuple[Case, ...]:
@@ -143,7 +157,17 @@ def all_cases() -> tuple[Case, ...]:
     ]
     idle = Case(name=f"idle-{IDLE_CONNECTIONS}", kind="idle", load=("--connections", str(IDLE_CONNECTIONS)))
     storm, startup = Case(name="storm", kind="storm"), Case(name="startup", kind="startup")
-    return (*flows, *requests, idle, storm, startup, *_topology_cases(), *_stream_cases(), *_workload_cases())
+    return (
+        *flows,
+        *requests,
+        idle,
+        storm,
+        startup,
+        *_topology_cases(),
+        *_stream_cases(),
+        *_mqtt_cases(),
+        *_workload_cases(),
+    )
 
 
 def select(patterns: Sequence[str], cases: Iterable[Case]) -> tuple[Case, ...]:
@@ -230,6 +254,25 @@ def _stream_cases() -> tuple[Case, ...]:
         for size in STREAM_SIZES
     ]
     return (*stored, *in_memory, *encrypted, *delivered)
+
+
+def _mqtt_cases() -> tuple[Case, ...]:
+    """Return the MQTT cases. Each publisher has one subscriber, so 50 pairs are 100 clients."""
+
+    def case(name: str, kind: Kind, load: str, sync: Sync = "default") -> Case:
+        return Case(name=f"mqtt-{name}", kind=kind, transport="mqtt", load=tuple(load.split()), sync=sync)
+
+    qos0 = [
+        case(f"qos0-{pairs}x{pairs}-{size}", "mqtt", f"--qos 0 --pairs {pairs} --size {size}")
+        for pairs in (1, 50)
+        for size in STREAM_SIZES
+    ]
+    qos1 = [
+        case(f"qos1-50x50-{mode}-128-{sync}", "mqtt", f"--qos 1 --pairs 50 --in-flight {in_flight} --size 128", sync)
+        for mode, in_flight in (("sync", 1), ("async", 20))
+        for sync in STREAM_SYNCS
+    ]
+    return (*qos0, *qos1, case(f"sessions-{MQTT_SESSIONS}", "sessions", f"--sessions {MQTT_SESSIONS}"))
 
 
 def _workload_cases() -> tuple[Case, ...]:

@@ -25,6 +25,8 @@ _RATIOS: Mapping[Kind, Mapping[str, str]] = {
         "live_p99_us": "live_p99_ratio",
         "disk_read_mib": "disk_read_ratio",
     },
+    "mqtt": _RATE,
+    "sessions": {**_RATE, "memory_mib": "memory_ratio"},
     "memory": {"memory_mib": "memory_ratio"},
     "idle": {"cpu_s_per_million": "cpu_ratio", "bytes_per_connection": "bytes_per_connection_ratio"},
     "interest": {
@@ -66,7 +68,16 @@ def extract_metrics(run: Mapping[str, Any]) -> dict[str, float]:
         "server_busy": run["server_cpu_s"] / run["seconds"],
         "others_busy": run["others_cpu_s"] / run["seconds"],
     }
-    for name in ("per_second", "p50_us", "p99_us", "bytes_per_connection", "settle_ms", "appear_ms", "vanish_ms"):
+    for name in (
+        "per_second",
+        "p50_us",
+        "p99_us",
+        "bytes_per_connection",
+        "settle_ms",
+        "appear_ms",
+        "vanish_ms",
+        "memory_mib",
+    ):
         if name in run:
             result[name] = run[name]
     return result
@@ -141,7 +152,7 @@ def _main_metric(case: Case, metrics: Mapping[str, float]) -> float:
             return metrics["bytes_per_connection"]
         case "interest":
             return metrics["settle_ms"]
-        case "memory":
+        case "memory" | "sessions":
             return metrics["memory_mib"]
         case "startup":
             return metrics["startup_ms"]

@@ -19,8 +19,8 @@ from bench.cases import Case, Sync
 from bench.results import ServerResults, build_row, extract_metrics
 from bench.servers import LaunchSpec, Server, ServerFailedError, ServerGroup, StorageSpec
 
-# Timeout in addition to the load's duration. It covers opening thousands of connections.
-_GENERATOR_SECONDS_MAX = 60.0
+# Timeout in addition to the load's duration. It covers opening thousands of connections or MQTT sessions.
+_GENERATOR_SECONDS_MAX = 240.0
 _STARTS_PER_ROUND = 3
 # A new server may still be starting helper processes, so wait a bounded time for its process tree to settle.
 _SETTLE_SECONDS = 0.1
@@ -100,7 +100,8 @@ class Comparison:
         command = [str(self.generator), case.kind, *case.load, "--addr", addresses[0]]
         if len(addresses) > 1 and case.two_ended:
             command += ["--far-addr", addresses[-1]]
-        command += ["--server-pids", ",".join(map(str, pids)), "--transport", case.transport]
+        transport = "tcp" if case.transport == "mqtt" else case.transport
+        command += ["--server-pids", ",".join(map(str, pids)), "--transport", transport]
         if case.transport == "tls" and self.ours.certificate is not None:
             command += ["--ca", str(self.ours.certificate.certificate)]
         if case.timed:

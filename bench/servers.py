@@ -51,11 +51,13 @@ class StorageSpec:
     sync: Sync
     cipher: str = ""
 
-    def config(self, name: str) -> str:
+    def config(self, name: str, transport: Transport = "tcp") -> str:
         """Return the `jetstream` config block for one server."""
+        # nats-server refuses MQTT subscriptions beyond its default of 1,000 consumers per stream.
+        limits = ", limits { default_max_consumers: -1 }" if transport == "mqtt" else ""
         interval = ", sync_interval: always" if self.sync == "always" else ""
         key = f", key: benchmark, cipher: {self.cipher}" if self.cipher else ""
-        return f'jetstream {{ store_dir: "{self.directory / name}"{interval}{key} }}\n'
+        return f'jetstream {{ store_dir: "{self.directory / name}"{interval}{key}{limits} }}\n'
 
 
 class Server:
@@ -71,7 +73,7 @@ class Server:
         config: str = "",
     ) -> None:
         port = free_port()
-        self.load_port = port if transport != "ws" else free_port()
+        self.load_port = free_port() if transport in ("ws", "mqtt") else port
         self._launch = launch
         self._name = f"{launch.label}-{node.number}" if node else launch.label
         self._log = launch.directory / f"{self._name}.log"
@@ -169,9 +171,11 @@ class Server:
 
     def _config_flags(self, transport: Transport, text: str, storage: StorageSpec | None) -> Sequence[str]:
         if storage:
-            text += storage.config(self._name)
+            text += storage.config(self._name, transport)
         if transport == "ws":
             text += f'websocket {{ host: "{HOST}", port: {self.load_port}, no_tls: true }}\n'
+        if transport == "mqtt":
+            text += f'mqtt {{ host: "{HOST}", port: {self.load_port} }}\n'
         if not text:
             return ()
         config = self._launch.directory / f"{self._name}.conf"

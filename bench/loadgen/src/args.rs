@@ -11,6 +11,7 @@ use crate::scenario::api::{ApiPlan, RequestTemplate};
 use crate::scenario::deliver::{ConsumerType, DeliverPlan, ReplayPlan};
 use crate::scenario::flood::FloodPlan;
 use crate::scenario::flow::FlowPlan;
+use crate::scenario::mqtt::MqttPlan;
 use crate::scenario::reconnect::ReconnectPlan;
 use crate::scenario::request::RequestPlan;
 use crate::scenario::store::{StopAfter, StorePlan};
@@ -36,6 +37,8 @@ kinds
   storm
   reconnect --users FILE [--at-once 5000] [--stay true]     one client per line of JWT and hexadecimal seed; needs tls
   interest  [--subscriptions 100000]    needs --far-addr
+  mqtt      [--qos 0] [--pairs 1] [--in-flight 1]     publishers with one subscriber each; --addr is the MQTT port
+  sessions  [--sessions 10000]     persistent MQTT sessions
   sink      [--port 0] [--size 128] [--seconds 600]    trivial server for measuring the generator's limit
 
 STREAM: [--replicas 1] [--storage file|memory]
@@ -100,6 +103,13 @@ pub enum Load {
     Idle {
         /// Number of connections.
         connections: usize,
+    },
+    /// MQTT throughput.
+    Mqtt(MqttPlan),
+    /// Persistent MQTT sessions.
+    Sessions {
+        /// Number of sessions.
+        sessions: usize,
     },
     /// Repeated connect and disconnect.
     Storm {
@@ -202,6 +212,17 @@ fn parse_load(kind: &str, options: &mut Options) -> Result<Load> {
             duration: options.seconds("seconds", 1.0)?,
             warmup: options.seconds("warmup", 0.2)?,
         }),
+        "mqtt" => Load::Mqtt(MqttPlan {
+            pairs: options.positive("pairs", 1)?,
+            qos: Some(options.number("qos", 0)?)
+                .filter(|&qos| qos <= 1)
+                .ok_or_else(|| usage("--qos: expected 0 or 1"))?,
+            in_flight: options.positive("in-flight", 1)?,
+            size: options.number("size", 128)?,
+            duration: options.seconds("seconds", 1.0)?,
+            warmup: options.seconds("warmup", 0.2)?,
+        }),
+        "sessions" => Load::Sessions { sessions: options.positive("sessions", 10_000)? },
         "idle" => Load::Idle { connections: options.positive("connections", 5000)? },
         "interest" => Load::Interest { subscriptions: options.positive("subscriptions", 100_000)? },
         "reconnect" => Load::Reconnect(ReconnectPlan {
@@ -221,6 +242,7 @@ fn parse_endpoints(options: &mut Options, load: &Load) -> Result<Endpoints> {
         Load::Flow(_) | Load::Request(_) | Load::Deliver(_) => options.address("far-addr")?.unwrap_or(address),
         Load::Interest { .. } => options.address("far-addr")?.ok_or_else(|| usage("--far-addr is missing"))?,
         Load::Replay(_) | Load::Api(_) | Load::Flood(_) | Load::Watch(_) => address,
+        Load::Mqtt(_) | Load::Sessions { .. } => address,
         Load::Store(_) | Load::Idle { .. } | Load::Storm { .. } | Load::Reconnect(_) => address,
     };
     let transport = parse_transport(options)?;

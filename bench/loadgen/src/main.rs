@@ -11,6 +11,7 @@ mod epoll;
 mod failure;
 mod histogram;
 mod messages;
+mod mqtt;
 mod process;
 mod report;
 mod scenario;
@@ -64,6 +65,8 @@ fn execute(command: Command) -> Result<String> {
         Load::Flood(plan) => flood::run(&endpoints.near, &plan, &pids)?,
         Load::Watch(plan) => watch::run(&endpoints.near, &plan, &pids)?,
         Load::Idle { connections } => connections::idle(&endpoints.near, connections, &pids)?,
+        Load::Mqtt(plan) => scenario::mqtt::flow(endpoints.near.address, &plan, &pids)?,
+        Load::Sessions { sessions } => scenario::mqtt::sessions(endpoints.near.address, sessions, &pids)?,
         Load::Storm { duration } => connections::storm(&endpoints.near, duration, &pids)?,
         Load::Reconnect(plan) => reconnect::run(&endpoints.near, &plan, &pids)?,
         Load::Interest { subscriptions } => interest::run(&endpoints, subscriptions, &pids)?,

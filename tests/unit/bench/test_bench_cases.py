@@ -58,6 +58,9 @@ def test_all_cases_are_listed_once() -> None:
     }
     expected |= {f"js-{variant}-{size}" for variant in (*CIPHERS, "memory", "pull", "push") for size in STREAM_SIZES}
     expected |= {name.format(replication) for name in WORKLOAD_CASES for replication in ("r1", "r3")}
+    expected |= {f"mqtt-qos0-{shape}-{size}" for shape in ("1x1", "50x50") for size in STREAM_SIZES}
+    expected |= {f"mqtt-qos1-50x50-{mode}-128-{sync}" for mode in ("sync", "async") for sync in STREAM_SYNCS}
+    expected |= {"mqtt-sessions-10000"}
     names = [case.name for case in all_cases()]
     assert set(names) == expected
     assert len(names) == len(expected)
@@ -83,8 +86,8 @@ def test_payload_size_matches_name() -> None:
 
 def test_transport_matches_name() -> None:
     for case in all_cases():
-        expected = "tls" if case.name.startswith("tls-") else "ws" if case.name.startswith("ws-") else "tcp"
-        assert case.transport == expected
+        first = case.name.partition("-")[0]
+        assert case.transport == (first if first in ("tls", "ws", "mqtt") else "tcp")
 
 
 def test_topology_matches_name() -> None:
@@ -96,7 +99,7 @@ def test_topology_matches_name() -> None:
 
 def test_sync_mode_matches_name() -> None:
     for case in all_cases():
-        assert (case.sync is not None) == case.name.startswith(("js-", "api-", "cli-", "read-", "memory-"))
+        assert (case.sync is not None) == case.name.startswith(("js-", "api-", "cli-", "read-", "memory-", "mqtt-"))
         assert (case.sync == "always") == case.name.endswith("-always")
 
 

@@ -6,6 +6,7 @@ pub mod deliver;
 pub mod flood;
 pub mod flow;
 pub mod interest;
+pub mod mqtt;
 pub mod probe;
 pub mod publisher;
 pub mod reconnect;
