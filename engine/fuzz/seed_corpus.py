@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from engine.fuzz.mqtt_seeds import mqtt_seeds
 from tests.golden.transcript import Transcript, decode_bytes, parse_transcript, transcript_paths
 from tests.kit.s2 import encode_uncompressed
 
@@ -49,7 +50,7 @@ def main() -> None:
     captures = sorted(S2_CAPTURES.glob("*.s2"))
     if not captures:
         raise SystemExit(f"no S2 captures (*.s2) in {S2_CAPTURES}")
-    for target in ("client_parser", "engine_feed", "s2_reader", "ws_decode"):
+    for target in ("client_parser", "engine_feed", "mqtt_feed", "mqtt_parser", "s2_reader", "ws_decode"):
         (CORPUS / target).mkdir(parents=True, exist_ok=True)
     for path in transcript_paths():
         steps = extract_sends(parse_transcript(path.read_text(), name=path.name))
@@ -61,6 +62,9 @@ def main() -> None:
         s2_stream = b"".join(encode_uncompressed(data) for _, data in steps)
         (CORPUS / "s2_reader" / f"dialogue-{path.stem}").write_bytes(b"\x06\x01" + s2_stream)
         (CORPUS / "ws_decode" / f"dialogue-{path.stem}").write_bytes(b"\x00\x07" + framed)
+    for seed in mqtt_seeds():
+        (CORPUS / "mqtt_parser" / seed.name).write_bytes(seed.packets)
+        (CORPUS / "mqtt_feed" / seed.name).write_bytes(seed.program)
     for path in captures:
         (CORPUS / "s2_reader" / path.stem).write_bytes(b"\xff\x40" + path.read_bytes())
 

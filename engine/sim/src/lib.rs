@@ -11,6 +11,7 @@ pub mod rng;
 
 mod client;
 mod model;
+pub mod mqtt_targets;
 mod operations;
 mod output;
 mod permissions;

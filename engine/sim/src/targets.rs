@@ -17,7 +17,7 @@ use natsfleet_core::transport::websocket::{Flate, WsCodec, WsError, WsOptions, I
 use crate::output::parse_frames;
 
 /// Longer inputs only cost time.
-const INPUT_MAX: usize = 16 << 10;
+pub(crate) const INPUT_MAX: usize = 16 << 10;
 
 /// Checks that the parser and engine treat client input the same whether it arrives at once or byte by byte.
 ///
@@ -111,7 +111,7 @@ fn run_session(flags: u8, input: &[u8], chunk: usize) -> Session {
     session
 }
 
-fn take_output(engine: &mut Engine, slot: u32, input: &[u8], output: &mut Vec<u8>) {
+pub(crate) fn take_output(engine: &mut Engine, slot: u32, input: &[u8], output: &mut Vec<u8>) {
     let Some(conn) = engine.conn(slot) else { return };
     conn.out().chunks(input, |part| {
         output.extend_from_slice(part);

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use natsfleet_sim::targets;
+use natsfleet_sim::{mqtt_targets, targets};
 
 fn replay(target: &str, body: fn(&[u8])) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
@@ -26,6 +26,16 @@ fn client_parser_corpus_passes() {
 #[test]
 fn engine_feed_corpus_passes() {
     replay("engine_feed", targets::engine_feed);
+}
+
+#[test]
+fn mqtt_feed_corpus_passes() {
+    replay("mqtt_feed", mqtt_targets::mqtt_feed);
+}
+
+#[test]
+fn mqtt_parser_corpus_passes() {
+    replay("mqtt_parser", mqtt_targets::mqtt_parser);
 }
 
 #[test]
