@@ -4,7 +4,7 @@
 #   NATS_TOKEN=secret docker compose up    clients need the token; client ports on all interfaces
 #   docker compose --profile monitoring --profile edge up
 #
-# deploy/compose has the nodes' settings, and override files for operator mode and for one container per role.
+# deploy/compose has the nodes' settings, and override files for operator mode, for one container per role and for MQTT.
 services:
   # Generates the secrets on the first start.
   init:

@@ -139,7 +139,7 @@ class Container:
 class ComposeProject(ExitStack):
     """An emulated compose project. Volumes and networks persist after `down`."""
 
-    HOSTS = ("init", "n1", "n2", "n3", "edge", "edge-streams", "prometheus")
+    HOSTS = ("init", "n1", "n2", "n3", "edge", "edge-streams", "prometheus", "edge-device")
 
     def __init__(self, folder):
         super().__init__()

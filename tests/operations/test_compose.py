@@ -21,7 +21,7 @@ def public_ports(config):
     return {int(port["published"]) for port in ports if port.get("host_ip") != "127.0.0.1"}
 
 
-@pytest.mark.parametrize("overrides", ["", "operator", "roles", "operator roles roles-operator"])
+@pytest.mark.parametrize("overrides", ["", "operator", "roles", "operator roles roles-operator", "mqtt"])
 @pytest.mark.parametrize("profiles", ["", "edge", "monitoring", "edge monitoring"])
 def test_empty_environment_publishes_on_loopback_only(overrides, profiles):
     config = compose_config(*overrides.split(), profiles=profiles.split())
@@ -83,6 +83,35 @@ def test_legacy_compose_token_and_volumes_still_work(project):
     for port in (4222, 4225):
         assert "Authorization Violation" in nats("stream", "ls", server=f"127.0.0.1:{port}", fails=True)
     assert project.containers["n1"].execute("natsfleet", "admin", "check", "n2").returncode == 0
+
+
+@pytest.mark.parametrize("token", ["", "secret"])
+def test_mqtt_device_reports_to_the_hub_and_keeps_its_session(project, token):
+    project.up(compose_config("mqtt", profiles=["edge"], NATS_TOKEN=token))
+    hub = f"nats://{token}@127.0.0.1:4222" if token else "127.0.0.1:4222"
+    eventually_blocking(lambda: message_count("EVENTS_edge", server=hub) > 0, within_s=30)
+
+    def mosquitto(program, topic, *arguments):
+        credentials = ("-u", "test", "-P", token) if token else ()
+        return run(find_tool(program), "-h", "127.0.0.1", *credentials, "-q", "1", "-t", topic, *arguments).strip()
+
+    def has_status(status):
+        return mosquitto("mosquitto_sub", "devices/edge/device1/status", "-C", "1", "-W", "10") == status
+
+    def has_printed(line):
+        return line in project.containers["edge-device"].log.read_text()
+
+    def receives_from_hub():
+        nats("publish", "devices.edge.device1.commands.led", "on", server=hub)
+        return has_printed("devices/edge/device1/commands/led on")
+
+    assert has_status("online")
+    eventually_blocking(receives_from_hub)
+    project.stop("edge-device")
+    eventually_blocking(lambda: has_status("offline"))
+    mosquitto("mosquitto_pub", "devices/edge/device1/commands/led", "-m", "off")
+    project.start("edge-device")
+    eventually_blocking(lambda: has_printed("devices/edge/device1/commands/led off"))
 
 
 def test_each_role_restarts_in_its_own_container(project):
