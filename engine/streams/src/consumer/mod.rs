@@ -11,6 +11,7 @@ mod deliver;
 mod dispatch;
 mod handlers;
 mod info;
+mod number_list;
 mod pacing;
 mod pending;
 mod position;

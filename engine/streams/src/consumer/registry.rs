@@ -8,6 +8,7 @@ use natsfleet_core::collections::hash::{seeded_state, SeededState};
 use natsfleet_core::subjects::subject;
 use natsfleet_core::subjects::sublist::WildcardTrie;
 
+use super::number_list::NumberList;
 use super::pull::NEVER;
 use super::{Consumer, ConsumerContext};
 use crate::api::{Effects, StreamSetup};
@@ -29,11 +30,11 @@ pub(crate) struct Consumers {
     next_number: u32,
     /// How many are the direct consumers of mirrors and sources.
     direct_count: usize,
-    /// Consumers without a filter, sorted like each of `lists`.
-    unfiltered: Vec<u32>,
+    /// Consumers without a filter.
+    unfiltered: NumberList,
     /// Maps filter subjects to indexes into `lists`.
     filters: WildcardTrie,
-    lists: Vec<Vec<u32>>,
+    lists: Vec<NumberList>,
     free_lists: Vec<u32>,
     /// Consumers whose filter changed and that may await acks for messages that no longer match.
     refiltered: BTreeSet<u32>,
@@ -53,7 +54,7 @@ impl Consumers {
             names: BTreeMap::new(),
             next_number: 1,
             direct_count: 0,
-            unfiltered: Vec::new(),
+            unfiltered: NumberList::default(),
             filters: WildcardTrie::new(seeded_state(seed)),
             lists: Vec::new(),
             free_lists: Vec::new(),
@@ -142,18 +143,18 @@ impl Consumers {
         let Some(consumer) = self.list.get(&number) else { return };
         self.direct_count += usize::from(consumer.config.direct);
         if consumer.filter().is_all() {
-            insert_sorted(&mut self.unfiltered, number);
+            self.unfiltered.insert(number);
         }
         for filter in consumer.filter().subjects() {
             let (lists, free) = (&mut self.lists, &mut self.free_lists);
             let list = self.filters.get_or_insert_with(filter, || {
                 free.pop().unwrap_or_else(|| {
-                    lists.push(Vec::new());
+                    lists.push(NumberList::default());
                     lists.len() as u32 - 1
                 })
             });
             if let Some(list) = self.lists.get_mut(list as usize) {
-                insert_sorted(list, number);
+                list.insert(number);
             }
         }
     }
@@ -161,12 +162,12 @@ impl Consumers {
     fn unindex(&mut self, number: u32) {
         let Some(consumer) = self.list.get(&number) else { return };
         self.direct_count -= usize::from(consumer.config.direct);
-        remove_sorted(&mut self.unfiltered, number);
+        self.unfiltered.remove(number);
         for filter in consumer.filter().subjects() {
             let at = self.filters.get_or_insert_with(filter, || u32::MAX);
             let Some(list) = self.lists.get_mut(at as usize) else { continue };
-            remove_sorted(list, number);
-            if list.is_empty() {
+            list.remove(number);
+            if list.as_slice().is_empty() {
                 self.filters.remove(filter);
                 self.free_lists.push(at);
             }
@@ -180,10 +181,11 @@ impl Consumers {
             return;
         }
         let mut matches = std::mem::take(&mut self.matches);
-        matches.extend_from_slice(&self.unfiltered);
+        matches.extend_from_slice(self.unfiltered.as_slice());
         let lists = &self.lists;
-        self.filters
-            .for_each_match(subject, &mut |list| matches.extend(lists.get(list as usize).into_iter().flatten()));
+        self.filters.for_each_match(subject, &mut |list| {
+            matches.extend(lists.get(list as usize).map_or(&[][..], NumberList::as_slice))
+        });
         self.lookups += 1;
         for number in matches.drain(..) {
             if let Some(consumer) = self.list.get_mut(&number).filter(|consumer| consumer.last_lookup != self.lookups) {
@@ -274,9 +276,16 @@ impl Consumers {
 
     /// Whether any consumer needs the message. The same on every replica.
     pub(crate) fn any_needs(&mut self, seq: u64, subject: &[u8]) -> bool {
-        let mut is_needed = false;
-        self.for_each_affected(seq, subject, |consumer| is_needed |= consumer.position.needs(seq));
-        is_needed
+        let (consumers, lists) = (&self.list, &mut self.lists);
+        let needs = |number| consumers.get(&number).is_some_and(|consumer| consumer.position.needs(seq));
+        let mut is_needed = self.unfiltered.any(needs);
+        if !is_needed && !lists.is_empty() {
+            self.filters.for_each_match(subject, &mut |list| {
+                is_needed = is_needed || lists.get_mut(list as usize).is_some_and(|list| list.any(needs));
+            });
+        }
+        let mut refiltered = self.refiltered.iter().filter_map(|number| consumers.get(number));
+        is_needed || refiltered.any(|consumer| consumer.position.is_unacknowledged(seq) && consumer.position.needs(seq))
     }
 
     /// After a restart: finds the consumers with unacknowledged messages outside their filter.
@@ -449,14 +458,4 @@ impl Consumers {
 fn is_refiltered<B: BlockStorage>(consumer: &Consumer, store: &Store<B>) -> bool {
     let mut subjects = consumer.position.unacknowledged().filter_map(|seq| store.subject(store.subject_of(seq)?));
     subjects.any(|subject| !consumer.filter.matches(subject.name()))
-}
-
-fn insert_sorted(numbers: &mut Vec<u32>, number: u32) {
-    numbers.insert(numbers.partition_point(|&other| other < number), number);
-}
-
-fn remove_sorted(numbers: &mut Vec<u32>, number: u32) {
-    if let Ok(at) = numbers.binary_search(&number) {
-        numbers.remove(at);
-    }
 }
