@@ -8,7 +8,9 @@ services:
   edge-device:
     profiles: [edge]
     image: ${MOSQUITTO_IMAGE:-eclipse-mosquitto:2.0}
-    depends_on: {edge-streams: {condition: service_completed_successfully}}
+    depends_on:
+      edge: {condition: service_healthy}
+      edge-streams: {condition: service_completed_successfully}
     entrypoint: [sh, /edge/device]
     environment: {MQTT_HOST: edge, NATS_TOKEN: "${NATS_TOKEN:-}"}
     volumes: ["./deploy/edge:/edge:ro"]

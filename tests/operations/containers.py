@@ -209,9 +209,10 @@ class ComposeProject(ExitStack):
             batch = [name for name in names if ("network_mode" in self.services[name]) == is_dependent]
             running = [name for name in batch if self.containers[name].process.poll() is None]
             for name in running:
-                self.containers[name].signal(signal.Signals[self.services[name]["stop_signal"]])
+                self.containers[name].signal(signal.Signals[self.services[name].get("stop_signal", "SIGTERM")])
             for name in running:
-                assert self.containers[name].process.wait(int(self.services[name]["stop_grace_period"][:-1])) == 0
+                grace_s = int(self.services[name].get("stop_grace_period", "10s")[:-1])
+                assert self.containers[name].process.wait(grace_s) == 0
         self.kill(*names)
 
     def kill(self, *names):
