@@ -10,6 +10,7 @@ from services.jetstream_node.streams.registry import Account, Registry, Stream
 from services.jetstream_node.streams.settings import NodeSettings
 from services.shared.config.options.accounts import AccountJetStream
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 
 
 class Capacity:
@@ -84,10 +85,9 @@ class Capacity:
         """Raise ApiError if the stream has reached its consumer limit with `counted` consumers."""
         stream_limit = stream.config.max_consumers
         account_limit = _require_limits(account, stream.config).max_consumers
-        max_consumers = min(
-            (limit for limit in (stream_limit, account_limit) if limit > 0),
-            default=max(self._settings.options.limits.default_max_consumers, 0),
-        )
+        is_exempt = stream.config.name == MQTT_MESSAGES_STREAM
+        default = 0 if is_exempt else self._settings.options.limits.default_max_consumers
+        max_consumers = min((limit for limit in (stream_limit, account_limit) if limit > 0), default=default)
         if 0 < max_consumers <= counted:
             raise ApiError(ErrorCode.MAX_CONSUMERS_REACHED)
 

@@ -12,9 +12,10 @@ from services.router.mqtt.errors import RejectedError, StoreError
 from services.shared.config.units import SECOND
 from services.shared.telemetry.log import Logger
 from services.shared.wire.jetstream_errors import ErrorCode
+from services.shared.wire.mqtt import MQTT_MESSAGES_STREAM
 from services.shared.wire.quote import quote
 
-MESSAGES: Final = "$MQTT_msgs"
+MESSAGES: Final = MQTT_MESSAGES_STREAM
 MESSAGES_PREFIX: Final = "$MQTT.msgs."
 RETAINED: Final = "$MQTT_rmsgs"
 SESSIONS: Final = "$MQTT_sessions"
@@ -22,9 +23,6 @@ STREAMS: Final = (MESSAGES, RETAINED, SESSIONS)
 
 DUPLICATE_WINDOW_NS: Final = 600 * SECOND
 """How long a client may take to repeat a QoS 2 message whose router crashed while storing it."""
-
-MAX_CONSUMERS: Final = 1_000_000
-"""Each subscription with QoS 1 or 2 is a consumer. Without a limit of its own, a stream accepts only 1,000."""
 
 _LAST_PER_SUBJECT: Final[dict[str, object]] = {"max_msgs_per_subject": 1, "allow_direct": True, "allow_msg_ttl": True}
 _TOO_MANY_REPLICAS: Final = (ErrorCode.NO_SUITABLE_PEERS, ErrorCode.REPLICAS_NEED_CLUSTER)
@@ -53,7 +51,7 @@ async def open_streams(client: Client, *, account: str, log: Logger) -> Layout:
     await opener.open(
         MESSAGES,
         subject=f"{MESSAGES_PREFIX}>",
-        initial={"retention": "interest", "duplicate_window": DUPLICATE_WINDOW_NS, "max_consumers": MAX_CONSUMERS},
+        initial={"retention": "interest", "duplicate_window": DUPLICATE_WINDOW_NS},
     )
     await opener.open(RETAINED, subject="$MQTT.rmsgs.>", required=_LAST_PER_SUBJECT)
     subject = f"$MQTT.sessions.{secrets.token_hex(6)}.>"
