@@ -132,7 +132,9 @@ def test_every_metric_is_documented() -> None:
     replica = {"leader": "a", "followers": [{"name": "b", "is_current": True}]}
     group = {"configured_replicas": 2, "peers": ["a", "b"], "replica": replica}
     groupz = {"name": "a", "reachable": {}, "groups": [group, group | {"stream": "S"}]}
-    samples = scrape(varz=varz, jsz=jsz | {"account_details": [account]}, nodez=nodez, groupz=groupz)
+    mqtt = ("connections", "received_qos0", "received_qos1", "received_qos2", "store_failures", "protocol_errors")
+    expvarz = {"engine": ENGINE, "mqtt": dict.fromkeys(mqtt, 0)}
+    samples = scrape(varz=varz, jsz=jsz | {"account_details": [account]}, nodez=nodez, groupz=groupz, expvarz=expvarz)
     names = {re.sub(r"_(bucket|count|sum)$", "", name) for name, _ in samples}
     page = (Path(__file__).parents[4] / "docs" / "metrics.md").read_text(encoding="utf-8")
     assert set(re.findall(r"`(natsfleet_\w+)`", page)) == names
